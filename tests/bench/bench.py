@@ -20,22 +20,58 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import kubernetes_sweeps
 import layers
 import report
+import sweeps
 import uvloop
 from servers import PROGRAMS, SERVERS
-from sweeps import FULL, QUICK, SWEEPS, Sizes, Sweep
+from sweeps import FULL, QUICK, Measured, Sizes
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks.md"
 PLOT = Path(__file__).with_name("latest.svg")
 BEGIN, END = "<!-- bench: begin -->", "<!-- bench: end -->"
+
+
+@dataclass(frozen=True, slots=True)
+class Sweep:
+    """A sweep and its title."""
+
+    title: str
+    grows: str
+    """The field of ``Sizes`` with its sizes."""
+    run: Callable[[str, Path, Sizes], AsyncGenerator[Measured, None]]
+
+
+SWEEPS = {
+    "clients": Sweep("clients, etcd's benchmark", "clients", sweeps.clients),
+    "clients-tls": Sweep("clients over TLS, etcd's benchmark", "clients", sweeps.clients_over_tls),
+    "clients-own-load": Sweep("clients, own load", "clients", sweeps.clients_own_load),
+    "keys": Sweep("keys", "keys", sweeps.keys),
+    "values": Sweep("value bytes", "values", sweeps.values),
+    "objects": Sweep("objects of 20 kB", "objects", kubernetes_sweeps.objects),
+    "kubelets": Sweep("nodes that renew their leases", "kubelets", kubernetes_sweeps.kubelets),
+    "lists": Sweep("listed objects of 10 kB", "lists", kubernetes_sweeps.lists),
+    "pods": Sweep("pods", "pods", kubernetes_sweeps.pods),
+    "steady-puts": Sweep("seconds of puts of 1 kB", "steady_s", kubernetes_sweeps.steady_puts),
+    "steady-renewals": Sweep("seconds of renewals", "steady_s", kubernetes_sweeps.steady_renewals),
+    "steady-watched": Sweep("seconds of watched renewals", "steady_s", kubernetes_sweeps.steady_watched),
+    "steady-objects": Sweep("seconds of changing objects", "steady_s", kubernetes_sweeps.steady_objects),
+    "members": Sweep("members", "members", sweeps.members),
+    "connections": Sweep("connections", "connections", sweeps.connections),
+    "watchers-one-key": Sweep("watchers of one key", "watchers", sweeps.watchers_of_one_key),
+    "watchers-many-keys": Sweep("watchers of 10,000 keys", "watchers", sweeps.watchers_of_many_keys),
+    "leases": Sweep("leases", "leases", sweeps.leases),
+    "long-work": Sweep("long work", "long_work", sweeps.long_work),
+    "long-work-objects": Sweep("long work on objects", "long_work_objects", kubernetes_sweeps.long_work),
+}
 
 
 def say(text: str) -> None:
@@ -60,13 +96,18 @@ async def points(sweep: Sweep, command: str, sizes: Sizes) -> AsyncGenerator[rep
 
 
 async def measure(
-    names: list[str], sizes: Sizes, results: report.Results, out: Path, about: dict[str, Any]
+    names: list[str],
+    servers: list[str],
+    sizes: Sizes,
+    results: report.Results,
+    out: Path,
+    about: dict[str, Any],
 ) -> None:
-    """Run the sweeps with both servers and write the results after each."""
+    """Run the sweeps with each server and write the results after each."""
     for name in names:
-        for server, command in SERVERS.items():
+        for server in servers:
             begun_s = time.monotonic()
-            async with aclosing(points(SWEEPS[name], command, sizes)) as measured:
+            async with aclosing(points(SWEEPS[name], SERVERS[server], sizes)) as measured:
                 async for point in measured:
                     say(report.line(server, point))
                     results[server].append(point)
@@ -106,6 +147,9 @@ def main() -> None:
     parser.add_argument("--sweeps", default=",".join(SWEEPS), help="the sweeps to run, separated by commas")
     parser.add_argument("--at", help="the numbers of keys, clients, ... to measure, separated by commas")
     parser.add_argument("--load-s", type=float, help="the duration of each load")
+    parser.add_argument("--retention-s", type=int, help="how much history the steady loads keep")
+    parser.add_argument("--objects", type=int, help="how many objects steady-objects stores")
+    parser.add_argument("--only", choices=SERVERS, help="measure only this server")
     parser.add_argument("--keep", action="store_true", help="keep the earlier results of other sweeps")
     parser.add_argument("--out", type=Path, default=ROOT / "build" / "bench")
     parser.add_argument("--no-profile", action="store_true", help="without py-spy")
@@ -128,8 +172,14 @@ def main() -> None:
         sizes = replace(sizes, **{SWEEPS[name].grows: exactly for name in names})
     if given.load_s:
         sizes = replace(sizes, load_s=given.load_s)
+    if given.retention_s:
+        sizes = replace(sizes, retention_s=given.retention_s)
+    if given.objects:
+        sizes = replace(sizes, objects=(given.objects,))
     results: report.Results = kept(given.out, names) if given.keep else {server: [] for server in SERVERS}
-    uvloop.run(measure(names, sizes, results, given.out, about))
+    uvloop.run(
+        measure(names, [given.only] if given.only else list(SERVERS), sizes, results, given.out, about)
+    )
     report.write(results, given.out, about)
     report.plot(results, given.out / "results.svg")
     tables = (given.out / "results.md").read_text()

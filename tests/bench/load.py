@@ -34,7 +34,16 @@ class LoadError(Exception):
 class Stream:
     """A call."""
 
-    __slots__ = ("_answered", "_connection", "_message", "_on_message", "id", "unsent", "window_bytes")
+    __slots__ = (
+        "_answered",
+        "_connection",
+        "_message",
+        "_on_message",
+        "_read_bytes",
+        "id",
+        "unsent",
+        "window_bytes",
+    )
 
     def __init__(
         self,
@@ -49,6 +58,7 @@ class Stream:
         self._answered = answered
         self._on_message = on_message
         self._message = bytearray()
+        self._read_bytes = 0
         self.window_bytes = window_bytes
         #: Bytes that wait until the peer accepts more, and whether the stream ends after them.
         self.unsent: tuple[bytes, bool] | None = None
@@ -72,6 +82,10 @@ class Stream:
             at += 5 + size
             self._on_message(message)
         del buffer[:at]
+        self._read_bytes += at
+        if self._read_bytes > WINDOW_BYTES // 4:
+            self._connection.allow(self.id, self._read_bytes)
+            self._read_bytes = 0
 
     def ended(self, error: str | None) -> None:
         """Report the end of the call."""
@@ -135,6 +149,10 @@ class Connection(asyncio.Protocol):
         stream.unsent = (data, ends)
         self._blocked.append(stream)
         self._send_blocked()
+
+    def allow(self, stream_id: int, size_bytes: int) -> None:
+        """Let the server send more on a stream, or with ID 0 on the connection."""
+        self._write(_frame(WINDOW_UPDATE, 0, stream_id, struct.pack(">I", size_bytes)))
 
     def close(self) -> None:
         """Close without waiting for answers."""
@@ -234,7 +252,7 @@ class Connection(asyncio.Protocol):
             at = behind
         self._buffer = data[at:]
         if self._unread_bytes > WINDOW_BYTES // 4:
-            self._write(_frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", self._unread_bytes)))
+            self.allow(0, self._unread_bytes)
             self._unread_bytes = 0
 
     def _headers(self, stream_id: int, flags: int, block: bytes) -> None:
@@ -397,7 +415,7 @@ async def closed_loop(
     for client in range(min(clients, limit)):
         send(connections[client % len(connections)])
     try:
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(duration_s + timeout_s):
             await done
     except TimeoutError as error:
         raise LoadError(f"{path}: no answer within {timeout_s:.0f} s") from error

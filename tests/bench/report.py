@@ -28,6 +28,15 @@ Results = dict[str, list[Point]]
 
 _ETCDS = ("put_per_s", "put_p50_ms", "put_p99_ms", "range_per_s", "range_p50_ms", "range_p99_ms")
 _EVENTS = ("event_per_s", "event_p50_ms", "event_p99_ms", "cpu_us_per_event", "memory_mib")
+_STEADY = (
+    "write_per_s",
+    "write_p99_ms",
+    "write_max_ms",
+    "write_cpu_us",
+    "memory_mib",
+    "disk_mib",
+    "kept_mib",
+)
 
 #: The columns of each table. The JSON file has all figures.
 COLUMNS = {
@@ -53,6 +62,12 @@ COLUMNS = {
         "renewal_cpu_us",
         "memory_mib",
     ),
+    "listed objects of 10 kB": ("pages_ms", "one_answer_ms", "stream_ms"),
+    "pods": ("create_per_s", "list_s", "uncached_list_s", "restart_s", "api_server_restart_s", "memory_mib"),
+    "seconds of puts of 1 kB": _STEADY,
+    "seconds of renewals": _STEADY,
+    "seconds of watched renewals": _STEADY,
+    "seconds of changing objects": _STEADY,
     "members": (*_ETCDS, "put_cpu_us", "memory_mib", "restart_s"),
     "connections": (*_ETCDS, "put_cpu_us", "memory_mib"),
     "watchers of one key": _EVENTS,
@@ -75,7 +90,7 @@ MOST_KEYS = {
     "restart, s": "restart_s",
     "resident memory after it, MiB": "memory_after_restart_mib",
 }
-WORKS = ("nothing", "list", "compaction", "snapshot", "defragmentation", "catch_up", "delete")
+WORKS = ("nothing", "list", "pages", "compaction", "snapshot", "defragmentation", "catch_up", "delete")
 
 #: More is better for these figures, less for all others.
 _RATES = ("_per_s",)
@@ -124,8 +139,8 @@ def markdown(results: Results, about: dict[str, Any]) -> str:
     """Return the tables. Each cell has the figures of kvnode and etcd."""
     lines = [f"{about['machine']}; {about['when']}. Each cell: ours / etcd's.", ""]
     for sweep in dict.fromkeys(point.sweep for _, point in _all(results)):
-        if sweep == "long work":
-            lines += _long_work(results) + _failures(results, sweep)
+        if sweep.startswith("long work"):
+            lines += _long_work(results, sweep) + _failures(results, sweep)
             continue
         columns = COLUMNS[sweep]
         lines += [
@@ -168,12 +183,13 @@ def _most_keys(results: Results) -> list[str]:
     return [*lines, ""]
 
 
-def _long_work(results: Results) -> list[str]:
-    lines = ["| while | longest put, ms | p99, ms | takes, s |", "|---|---|---|---|"]
-    x = max(point.x for _, point in _all(results) if point.sweep == "long work")
+def _long_work(results: Results, sweep: str) -> list[str]:
+    lines = [f"| {sweep} | longest put, ms | p99, ms | failed puts | takes, s |", "|---|---|---|---|---|"]
+    x = max(point.x for _, point in _all(results) if point.sweep == sweep)
     for work in WORKS:
         cells = [
-            _cell(results, "long work", x, f"{work}_{figure}") for figure in ("put_max_ms", "put_p99_ms", "s")
+            _cell(results, sweep, x, f"{work}_{figure}")
+            for figure in ("put_max_ms", "put_p99_ms", "failed", "s")
         ]
         lines.append(f"| {work.replace('_', ' ')} ({x:,} keys) | {' | '.join(cells)} |")
     return [*lines, ""]
@@ -243,6 +259,7 @@ def plot(results: Results, file: Path) -> None:
         ("leases", ("grant_per_s", "keep_alive_per_s", "expire_all_s", "memory_mib")),
         ("connections", ("put_per_s", "put_p99_ms", "range_per_s", "memory_mib")),
         ("value bytes", ("put_per_s", "put_p99_ms", "range_per_s", "memory_mib")),
+        ("objects of 20 kB", ("put_per_s", "page_of_500_ms", "restart_s", "memory_mib")),
         ("members", ("put_per_s", "put_p99_ms", "put_cpu_us", "range_per_s")),
     ]
     measured = {point.sweep for _, point in _all(results)}

@@ -71,6 +71,15 @@ class Cluster:
         pages = int(Path(f"/proc/{self.members[index].pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
+    def disk_bytes(self, index: int = 0) -> int:
+        """Return the space that a member's data takes. A file with two names counts once."""
+        blocks = {}
+        for file in self.logs[index].with_suffix("").rglob("*"):
+            with contextlib.suppress(FileNotFoundError):  # the member has just deleted it
+                status = file.stat()
+                blocks[status.st_ino] = status.st_blocks
+        return 512 * sum(blocks.values())
+
     def cpu_s(self, index: int = 0) -> float:
         """Return the CPU time that a member has used."""
         fields = Path(f"/proc/{self.members[index].pid}/stat").read_text().rpartition(")")[2].split()

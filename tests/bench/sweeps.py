@@ -8,7 +8,7 @@ import contextlib
 import random
 import ssl
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -26,7 +26,6 @@ WATCH = "/etcdserverpb.Watch/Watch"
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 KEY_BYTES, VALUE_BYTES = 64, 256
-OBJECT_BYTES = 20_000
 READY_TIMEOUT_S = 180.0
 MIB = 2**20
 
@@ -49,8 +48,15 @@ class Sizes:
     values: tuple[int, ...] = (16, 256, 4_096, 65_536, 1_048_576)
     objects: tuple[int, ...] = (50_000,)
     kubelets: tuple[int, ...] = (10_000,)
+    lists: tuple[int, ...] = (10_000,)
+    pods: tuple[int, ...] = (2_000,)
+    #: When to report on a steady load, counted from its start.
+    steady_s: tuple[int, ...] = (10, 20, 30)
+    #: How much history a steady load keeps, and how often it is compacted.
+    retention_s: int = 5
     members: tuple[int, ...] = (1, 3, 5)
     long_work: tuple[int, ...] = (100_000,)
+    long_work_objects: tuple[int, ...] = (20_000,)
     listed: int = 20_000
     load_s: float = 2.0
 
@@ -62,7 +68,11 @@ FULL = Sizes(
     leases=(1_000, 10_000, 100_000),
     objects=(50_000, 150_000, 500_000),
     kubelets=(10_000, 130_000),
+    pods=(50_000,),
+    steady_s=(120, 240, 360, 480, 600),
+    retention_s=60,
     long_work=(1_000_000,),
+    long_work_objects=(250_000,),
     listed=100_000,
     load_s=5.0,
 )
@@ -116,6 +126,31 @@ async def call(connection: Connection, path: str, request: Message, timeout_s: f
     connection.call(path, request.SerializeToString(), answered)
     async with asyncio.timeout(timeout_s):
         return await done
+
+
+async def read_stream(connection: Connection, path: str, request: Message) -> None:
+    """Make a call that returns a stream, and discard its messages."""
+    done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+    stream = connection.call(
+        path, request.SerializeToString(), lambda error, _: done.set_result(error), lambda _: None
+    )
+    connection.send_data(stream, b"", True)
+    async with asyncio.timeout(600):
+        if error := await done:
+            raise LoadError(f"{path}: {error}")
+
+
+async def read_pages(connection: Connection, count: int) -> None:
+    """List the first ``count`` keys in pages of 500, all at one revision, as a kube-apiserver does."""
+    request = pb.RangeRequest(range_end=key_of(count), limit=500, revision=await revision_of(connection))
+    for first in range(0, count, request.limit):
+        request.key = key_of(first)
+        await call(connection, KV + "Range", request)
+
+
+async def revision_of(connection: Connection) -> int:
+    answer = await call(connection, KV + "Range", pb.RangeRequest(key=b"a"))
+    return pb.RangeResponse.FromString(answer).header.revision
 
 
 async def until_ready(cluster: Cluster, index: int = 0) -> None:
@@ -318,98 +353,6 @@ async def values(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[
             figures["memory_mib"] = cluster.resident_bytes() / MIB
             figures |= await restarted(cluster)
             yield size, figures
-
-
-def manifest(number: int) -> bytes:
-    """Return 20 kB that can be compressed like an object of Kubernetes."""
-    chance = random.Random(number)
-    lines = []
-    size = 0
-    while size < OBJECT_BYTES:
-        line = b'{"name":"f:k%d","fieldsType":"FieldsV1","uid":"%s"},' % (
-            len(lines),
-            chance.randbytes(24).hex().encode(),
-        )
-        lines.append(line)
-        size += len(line)
-    return b"".join(lines)[:OBJECT_BYTES]
-
-
-async def objects(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """One member, with x objects of 20 kB, like a large Kubernetes."""
-    manifests = [manifest(number) for number in range(500)]
-
-    def put_object(number: int) -> bytes:
-        # The first bytes differ from object to object.
-        value = b"%020d" % number + manifests[number % len(manifests)][20:]
-        return pb.PutRequest(key=key_of(number), value=value).SerializeToString()
-
-    with running_cluster(command, 1, directory) as cluster:
-        await until_ready(cluster)
-        stored = 0
-        counting = pb.RangeRequest(count_only=True, **EVERYTHING).SerializeToString()
-        for count in sizes.objects:
-            async with connected(cluster.endpoints[0], 4) as opened:
-                load = await closed_loop(
-                    opened,
-                    KV + "Put",
-                    lambda number, first=stored: put_object(first + number),
-                    clients=16,
-                    total=count - stored,
-                )
-                stored = count
-                figures = prefixed("put", times(load)) | {"put_max_ms": load.quantile_s(1.0) * 1e3}
-                figures["memory_mib"] = cluster.resident_bytes() / MIB
-                chance = random.Random(4)
-
-                def page(_: int, chance: random.Random = chance, count: int = count) -> bytes:
-                    first = key_of(chance.randrange(count - 500))
-                    return pb.RangeRequest(key=first, range_end=b"\0", limit=500).SerializeToString()
-
-                pages = await closed_loop(opened[:1], KV + "Range", page, clients=1, total=30)
-                figures["page_of_500_ms"] = pages.quantile_s(0.5) * 1e3
-                load = await closed_loop(opened[:1], KV + "Range", lambda _: counting, clients=1, total=9)
-                figures["count_ms"] = load.quantile_s(0.5) * 1e3
-            files = (file for file in (directory / "m0").rglob("*") if file.is_file())
-            figures["disk_mib"] = sum(file.stat().st_blocks * 512 for file in files) / MIB
-            figures |= await restarted(cluster)
-            yield count, figures
-
-
-def _renewal(node: int) -> pb.TxnRequest:
-    key = b"/registry/leases/kube-node-lease/node-%06d" % node
-    unchanged = pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=0)
-    put_again = pb.RequestOp(request_put=pb.PutRequest(key=key, value=value_of(node, 400)))
-    return pb.TxnRequest(compare=[unchanged], success=[put_again])
-
-
-async def kubelets(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """Three members, and x nodes that renew their leases with transactions, like a kube-apiserver."""
-    for count in sizes.kubelets:
-        # The clients share two cores with the members, so each node keeps its request and changes only that.
-        renewals = [_renewal(node) for node in range(count)]
-
-        def renewal(number: int, renewals: list[pb.TxnRequest] = renewals) -> bytes:
-            return renewals[number % len(renewals)].SerializeToString()
-
-        def renewed(number: int, answer: bytes, renewals: list[pb.TxnRequest] = renewals) -> None:
-            response = pb.TxnResponse.FromString(answer)
-            if not response.succeeded:
-                raise LoadError("the lease was changed")
-            renewals[number % len(renewals)].compare[0].mod_revision = response.header.revision
-
-        with running_cluster(command, 3, directory / str(count)) as cluster:
-            await all_ready(cluster)
-            async with connected(cluster.endpoints[await leader_of(cluster)], 10) as opened:
-                await closed_loop(opened, KV + "Txn", renewal, clients=500, total=count, on_answer=renewed)
-                cpu_s = cluster.all_cpu_s()
-                load = await closed_loop(
-                    opened, KV + "Txn", renewal, clients=500, duration_s=sizes.load_s * 5, on_answer=renewed
-                )
-            figures = prefixed("renewal", times(load))
-            figures["renewal_cpu_us"] = (cluster.all_cpu_s() - cpu_s) / len(load.seconds) * 1e6
-            figures["memory_mib"] = cluster.resident_bytes() / MIB
-        yield count, figures
 
 
 async def members(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
@@ -655,8 +598,8 @@ class _Prober:
     def __init__(self, connection: Connection, count: int) -> None:
         self._connection = connection
         self._request = random_put(count)
+        self.failed_count = 0
         self._result = Latencies()
-        self._errors: list[str] = []
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def _run(self) -> None:
@@ -669,8 +612,7 @@ class _Prober:
             number += 1
 
             def answered(error: str | None, _: bytes, due_s: float = next_s) -> None:
-                if error is not None:
-                    self._errors.append(error)
+                self.failed_count += error is not None
                 # Measured from the planned time, so that late puts count as waiting.
                 self._result.seconds.append(clock() - due_s)
 
@@ -685,8 +627,6 @@ class _Prober:
     def taken(self) -> Latencies:
         """Return the latencies since the last call."""
         taken, self._result = self._result, Latencies()
-        if self._errors:
-            raise LoadError(f"a put failed: {self._errors[0]}")
         return taken
 
     def stop(self) -> None:
@@ -697,26 +637,60 @@ class _Prober:
 async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
     """Three members with x keys. Measures the longest put during long operations."""
     for count in sizes.long_work:
-        with running_cluster(command, 3, directory / str(count)) as cluster:
-            await all_ready(cluster)
-            leader = await leader_of(cluster)
-            async with connected(cluster.endpoints[leader], 3) as [probed, worker, other]:
-                await fill([worker, other], 0, count)
-                yield (
-                    count,
-                    await _while_working(
-                        _long_works(cluster, leader, worker, count, min(count, sizes.listed)),
-                        _Prober(probed, count),
-                    ),
-                )
+        yield count, await puts_during_long_work(command, directory, fill, count, min(count, sizes.listed))
 
 
-async def _while_working(works: Iterator[tuple[str, Callable[[], Any]]], prober: _Prober) -> dict[str, float]:
+async def puts_during_long_work(
+    command: str,
+    directory: Path,
+    write: Callable[[list[Connection], int, int], Awaitable[object]],
+    stored: int,
+    listed: int,
+) -> dict[str, float]:
+    """Store keys on three members with ``write``. ``listed`` of them are read in one answer, and deleted."""
+    with running_cluster(command, 3, directory / str(stored)) as cluster:
+        await all_ready(cluster)
+        leader = await leader_of(cluster)
+        follower = (leader + 1) % 3
+        async with connected(cluster.endpoints[leader], 2) as [probed, worker]:
+            await write([worker], 0, stored)
+            await write([worker], 0, stored // 5)  # for the compaction to delete
+
+            async def compact() -> None:
+                request = pb.CompactionRequest(revision=await revision_of(worker), physical=True)
+                await call(worker, KV + "Compact", request)
+
+            async def leave_behind() -> None:
+                cluster.kill(follower)
+                await write([worker], 0, min(30_000, stored))
+
+            async def catch_up() -> None:
+                cluster.members[follower] = cluster.start(follower)
+                await until_ready(cluster, follower)
+
+            some = {"key": key_of(0), "range_end": key_of(listed)}
+            works = {
+                "nothing": lambda: asyncio.sleep(2),
+                "list": lambda: call(worker, KV + "Range", pb.RangeRequest(**some)),
+                "pages": lambda: read_pages(worker, stored),
+                "compaction": compact,
+                "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),
+                "defragmentation": lambda: call(worker, MAINTENANCE + "Defragment", pb.DefragmentRequest()),
+                "": leave_behind,
+                "catch_up": catch_up,
+                "delete": lambda: call(worker, KV + "DeleteRange", pb.DeleteRangeRequest(**some)),
+            }
+            figures = await _while_working(works, _Prober(probed, stored))
+        return figures | await restarted(cluster, follower)
+
+
+async def _while_working(works: dict[str, Callable[[], Any]], prober: _Prober) -> dict[str, float]:
     figures: dict[str, float] = {}
     try:
-        for name, work in works:
+        for name, work in works.items():
             await asyncio.sleep(0.5)
             prober.taken()
+            prober.failed_count = 0
             begun_s = time.perf_counter()
             await work()
             if not name:
@@ -724,77 +698,9 @@ async def _while_working(works: Iterator[tuple[str, Callable[[], Any]]], prober:
             figures[f"{name}_s"] = time.perf_counter() - begun_s
             await prober.gathered(100)
             result = prober.taken()
+            figures[f"{name}_failed"] = prober.failed_count
             figures[f"{name}_put_p99_ms"] = result.quantile_s(0.99) * 1e3
             figures[f"{name}_put_max_ms"] = result.quantile_s(1.0) * 1e3
     finally:
         prober.stop()
     return figures
-
-
-def _long_works(
-    cluster: Cluster, leader: int, worker: Connection, stored: int, listed: int
-) -> Iterator[tuple[str, Callable[[], Any]]]:
-    listing = pb.RangeRequest(key=key_of(0), range_end=key_of(listed))
-
-    async def compact() -> None:
-        answer = await call(worker, KV + "Range", pb.RangeRequest(key=b"a"))
-        revision = pb.RangeResponse.FromString(answer).header.revision
-        await call(worker, KV + "Compact", pb.CompactionRequest(revision=revision, physical=True))
-
-    async def snapshot() -> None:
-        done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
-        stream = worker.call(
-            MAINTENANCE + "Snapshot", b"", lambda error, _: done.set_result(error), lambda _: None
-        )
-        worker.send_data(stream, b"", True)
-        async with asyncio.timeout(300):
-            error = await done
-        if error is not None:
-            raise LoadError(f"snapshot: {error}")
-
-    follower = (leader + 1) % len(cluster.members)
-
-    async def leave_behind() -> None:
-        cluster.kill(follower)
-        await fill([worker], 0, min(30_000, stored))
-
-    async def catch_up() -> None:
-        cluster.members[follower] = cluster.start(follower)
-        await until_ready(cluster, follower)
-
-    yield "nothing", lambda: asyncio.sleep(2)
-    yield "list", lambda: call(worker, KV + "Range", listing)
-    yield "compaction", compact
-    yield "snapshot", snapshot
-    yield "defragmentation", lambda: call(worker, MAINTENANCE + "Defragment", pb.DefragmentRequest())
-    yield "", leave_behind
-    yield "catch_up", catch_up
-    delete = pb.DeleteRangeRequest(key=key_of(0), range_end=key_of(listed))
-    yield "delete", lambda: call(worker, KV + "DeleteRange", delete)
-
-
-@dataclass(frozen=True, slots=True)
-class Sweep:
-    """A sweep and its title."""
-
-    title: str
-    grows: str
-    """The field of ``Sizes`` with its sizes."""
-    run: Callable[[str, Path, Sizes], AsyncGenerator[Measured, None]]
-
-
-SWEEPS = {
-    "clients": Sweep("clients, etcd's benchmark", "clients", clients),
-    "clients-tls": Sweep("clients over TLS, etcd's benchmark", "clients", clients_over_tls),
-    "clients-own-load": Sweep("clients, own load", "clients", clients_own_load),
-    "keys": Sweep("keys", "keys", keys),
-    "values": Sweep("value bytes", "values", values),
-    "objects": Sweep("objects of 20 kB", "objects", objects),
-    "kubelets": Sweep("nodes that renew their leases", "kubelets", kubelets),
-    "members": Sweep("members", "members", members),
-    "connections": Sweep("connections", "connections", connections),
-    "watchers-one-key": Sweep("watchers of one key", "watchers", watchers_of_one_key),
-    "watchers-many-keys": Sweep("watchers of 10,000 keys", "watchers", watchers_of_many_keys),
-    "leases": Sweep("leases", "leases", leases),
-    "long-work": Sweep("long work", "long_work", long_work),
-}

@@ -1,0 +1,353 @@
+"""Sweeps with the work of a large Kubernetes: large objects, lists, Leases, and changes that never stop."""
+
+import asyncio
+import contextlib
+import functools
+import random
+import ssl
+import statistics
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+from kvnode.pb import rpc_pb2 as pb
+from kvtest.apiserver import ApiServer, running_api_server
+from load import Connection, Latencies, LoadError, closed_loop
+from servers import Cluster, running_cluster
+from sweeps import (
+    EVERYTHING,
+    KV,
+    MAINTENANCE,
+    MIB,
+    WATCH,
+    Measured,
+    Sizes,
+    all_ready,
+    call,
+    connected,
+    key_of,
+    leader_of,
+    prefixed,
+    puts_during_long_work,
+    random_put,
+    read_pages,
+    read_stream,
+    restarted,
+    times,
+    until_ready,
+    value_of,
+)
+
+OBJECT_BYTES = 20_000
+
+
+async def _median_s(work: Callable[[], Awaitable[object]], rounds: int) -> float:
+    seconds = []
+    for _ in range(rounds):
+        begun_s = time.perf_counter()
+        await work()
+        seconds.append(time.perf_counter() - begun_s)
+    return statistics.median(seconds)
+
+
+# Objects.
+
+
+@functools.cache
+def _manifest(seed: int) -> bytes:
+    """Return more than 20 kB that can be compressed like an object of Kubernetes."""
+    chance = random.Random(seed)
+    line = b'{"name":"f:k%d","fieldsType":"FieldsV1","uid":"%s"},'
+    return b"".join(line % (number, chance.randbytes(24).hex().encode()) for number in range(220))
+
+
+def _put_object(number: int, size_bytes: int = OBJECT_BYTES) -> bytes:
+    # The first bytes differ from object to object.
+    value = b"%020d" % number + _manifest(number % 500)[20:size_bytes]
+    return pb.PutRequest(key=key_of(number), value=value).SerializeToString()
+
+
+async def _store(opened: list[Connection], first: int, end: int, size_bytes: int = OBJECT_BYTES) -> Latencies:
+    def request(number: int) -> bytes:
+        return _put_object(first + number, size_bytes)
+
+    return await closed_loop(opened, KV + "Put", request, clients=16, total=end - first, timeout_s=3600)
+
+
+async def objects(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """One member, with x objects of 20 kB."""
+    chance = random.Random(4)
+    stored = 0
+
+    def read_page() -> Awaitable[bytes]:
+        first = key_of(chance.randrange(stored - 500))
+        return call(opened[0], KV + "Range", pb.RangeRequest(key=first, range_end=b"\0", limit=500))
+
+    def count_all() -> Awaitable[bytes]:
+        return call(opened[0], KV + "Range", pb.RangeRequest(count_only=True, **EVERYTHING))
+
+    with running_cluster(command, 1, directory) as cluster:
+        await until_ready(cluster)
+        for count in sizes.objects:
+            async with connected(cluster.endpoints[0], 4) as opened:
+                load = await _store(opened, stored, count)
+                stored = count
+                figures = prefixed("put", times(load)) | {
+                    "put_max_ms": load.quantile_s(1.0) * 1e3,
+                    "memory_mib": cluster.resident_bytes() / MIB,
+                    "page_of_500_ms": await _median_s(read_page, 30) * 1e3,
+                    "count_ms": await _median_s(count_all, 9) * 1e3,
+                    "disk_mib": cluster.disk_bytes() / MIB,
+                }
+            yield count, figures | await restarted(cluster)
+
+
+async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """One member, and a client that lists x objects of 10 kB in three ways."""
+    everything = pb.RangeRequest(**EVERYTHING)
+    with running_cluster(command, 1, directory) as cluster:
+        await until_ready(cluster)
+        async with connected(cluster.endpoints[0]) as [client]:
+            for count in sizes.lists:
+                await _store([client], 0, count, 10_000)
+                figures = {}
+                for name, read in (
+                    ("pages_ms", functools.partial(read_pages, client, count)),
+                    ("one_answer_ms", lambda: call(client, KV + "Range", everything)),
+                    ("stream_ms", lambda: read_stream(client, KV + "RangeStream", everything)),
+                ):
+                    try:
+                        figures[name] = await _median_s(read, 9) * 1e3
+                    except LoadError as error:
+                        if "unknown method" not in str(error):  # etcd 3.6 has no RangeStream
+                            raise
+                yield count, figures
+
+
+async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """Three members with x objects. Measures the longest put during long operations."""
+    for count in sizes.long_work_objects:
+        yield count, await puts_during_long_work(command, directory, _store, count, listed=500)
+
+
+# Leases.
+
+
+class _Nodes:
+    """Nodes that renew their Leases, with the transaction that a kube-apiserver sends for an update."""
+
+    def __init__(self, opened: list[Connection], count: int) -> None:
+        self._opened = opened
+        self._keys = [b"/registry/leases/kube-node-lease/node-%06d" % node for node in range(count)]
+        # The clients share two cores with the members, so each node keeps its request and changes only that.
+        self._requests = [
+            pb.TxnRequest(
+                compare=[{"key": key, "target": pb.Compare.MOD, "mod_revision": 0}],
+                success=[{"request_put": {"key": key, "value": value_of(node, 400)}}],
+                failure=[{"request_range": {"key": key}}],
+            )
+            for node, key in enumerate(self._keys)
+        ]
+        self._compares = [request.compare[0] for request in self._requests]
+        self._watched = 0
+        #: How many answers the watches still have to send.
+        self._awaited = 0
+
+    async def renew(self, **limits: Any) -> Latencies:
+        """Renew the Leases in turn, 500 at once. Return when the watches have reported all renewals."""
+        count = len(self._keys)
+
+        def request(number: int) -> bytes:
+            return self._requests[number % count].SerializeToString()
+
+        def renewed(number: int, answer: bytes) -> None:
+            response = pb.TxnResponse.FromString(answer)
+            if not response.succeeded:
+                raise LoadError("the lease was changed")
+            self._compares[number % count].mod_revision = response.header.revision
+            self._awaited += number % count < self._watched
+
+        load = await closed_loop(self._opened, KV + "Txn", request, clients=500, on_answer=renewed, **limits)
+        await self._wait_for_watches()
+        return load
+
+    async def watch(self, count: int) -> None:
+        """Watch each of the first ``count`` Leases, with one stream on each connection."""
+
+        def received(message: bytes) -> None:
+            self._awaited -= len(pb.WatchResponse.FromString(message).events) or 1
+
+        self._watched = self._awaited = count
+        requests = [pb.WatchRequest(create_request={"key": key}) for key in self._keys[:count]]
+        for first, connection in enumerate(self._opened[:count]):
+            own = [request.SerializeToString() for request in requests[first :: len(self._opened)]]
+            stream = connection.call(WATCH, own.pop(), lambda *_: None, received)
+            for request in own:
+                stream.send(request)
+        await self._wait_for_watches()
+
+    async def _wait_for_watches(self) -> None:
+        async with asyncio.timeout(60):
+            while self._awaited > 0:
+                await asyncio.sleep(0.01)
+
+
+async def kubelets(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """Three members, and x nodes that renew their Leases."""
+    for count in sizes.kubelets:
+        with running_cluster(command, 3, directory / str(count)) as cluster:
+            await all_ready(cluster)
+            async with connected(cluster.endpoints[await leader_of(cluster)], 10) as opened:
+                nodes = _Nodes(opened, count)
+                await nodes.renew(total=count)
+                cpu_s = cluster.all_cpu_s()
+                load = await nodes.renew(duration_s=sizes.load_s * 5)
+            figures = prefixed("renewal", times(load))
+            figures["renewal_cpu_us"] = (cluster.all_cpu_s() - cpu_s) / len(load.seconds) * 1e6
+            figures["memory_mib"] = cluster.resident_bytes() / MIB
+        yield count, figures
+
+
+# Steady loads. They show whether compactions keep up, so that memory and disk stop growing.
+
+#: Writes for ``duration_s``.
+_Load = Callable[..., Awaitable[Latencies]]
+
+
+async def _steady(
+    members: int,
+    prepare: Callable[[list[Connection], Sizes], Awaitable[_Load]],
+    command: str,
+    directory: Path,
+    sizes: Sizes,
+) -> AsyncGenerator[Measured, None]:
+    """Write as fast as possible. After x seconds, report on the time since the last report."""
+    policy = f"--auto-compaction-mode=periodic --auto-compaction-retention={sizes.retention_s}s"
+    with running_cluster(command, members, directory, policy) as cluster:
+        await all_ready(cluster)
+        async with connected(cluster.endpoints[await leader_of(cluster)], 10) as opened:
+            write = await prepare(opened, sizes)
+            for from_s, until_s in zip((0, *sizes.steady_s), sizes.steady_s, strict=False):
+                cpu_s = cluster.all_cpu_s()
+                writing = asyncio.ensure_future(write(duration_s=until_s - from_s))
+                figures = await _peaks(cluster, opened[0], writing)
+                load = await writing
+                figures["write_max_ms"] = load.quantile_s(1.0) * 1e3
+                figures["write_cpu_us"] = (cluster.all_cpu_s() - cpu_s) / len(load.seconds) * 1e6
+                yield until_s, figures | prefixed("write", times(load))
+
+
+async def _peaks(cluster: Cluster, leader: Connection, until: asyncio.Future[Any]) -> dict[str, float]:
+    """Return the most memory and disk that a member has used, and the most data that the leader has kept."""
+    members = range(len(cluster.members))
+    memory = disk = kept = 0
+    while not until.done():
+        await asyncio.wait([until], timeout=3)
+        memory = max(memory, *map(cluster.resident_bytes, members))
+        disk = max(disk, await asyncio.to_thread(max, map(cluster.disk_bytes, members)))
+        status = await call(leader, MAINTENANCE + "Status", pb.StatusRequest())
+        kept = max(kept, pb.StatusResponse.FromString(status).dbSizeInUse)
+    return {"memory_mib": memory / MIB, "disk_mib": disk / MIB, "kept_mib": kept / MIB}
+
+
+async def _puts(opened: list[Connection], _: Sizes) -> _Load:
+    return functools.partial(closed_loop, opened, KV + "Put", random_put(10_000, 1000), clients=50)
+
+
+async def _renewals(opened: list[Connection], sizes: Sizes, watches: int = 0) -> _Load:
+    nodes = _Nodes(opened, sizes.kubelets[-1])
+    await nodes.renew(total=sizes.kubelets[-1])
+    await nodes.watch(watches)
+    return nodes.renew
+
+
+async def _changes(opened: list[Connection], sizes: Sizes) -> _Load:
+    count, chance = sizes.objects[-1], random.Random(5)
+    await _store(opened, 0, count)
+    return functools.partial(
+        closed_loop, opened, KV + "Put", lambda _: _put_object(chance.randrange(count)), clients=16
+    )
+
+
+steady_puts = functools.partial(_steady, 3, _puts)
+steady_renewals = functools.partial(_steady, 3, _renewals)
+steady_watched = functools.partial(_steady, 3, functools.partial(_renewals, watches=10_000))
+steady_objects = functools.partial(_steady, 1, _changes)
+
+
+# A real kube-apiserver.
+
+_PODS = "/api/v1/namespaces/default/pods"
+
+
+def _pod(number: int) -> dict[str, Any]:
+    """Return a pod that takes about 5 kB in the store."""
+    settings = [{"name": f"SETTING_{each}", "value": value_of(each, 16).hex()} for each in range(10)]
+    return {
+        "metadata": {"name": f"pod-{number}", "annotations": {"notes": value_of(number, 1500).hex()}},
+        "spec": {"containers": [{"name": "app", "image": "app:1", "env": settings}]},
+    }
+
+
+def _session(server: ApiServer) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        server.url,
+        connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=server.ca_file)),
+        headers={
+            "Authorization": f"Bearer {server.token}",
+            "Accept": "application/vnd.kubernetes.protobuf",
+            "Accept-Encoding": "identity",
+        },
+        raise_for_status=True,
+    )
+
+
+async def _create_pods(server: ApiServer, count: int) -> None:
+    numbers = iter(range(count))
+
+    async def create() -> None:
+        for number in numbers:
+            await (await session.post(_PODS, json=_pod(number))).read()
+
+    async with _session(server) as session:
+        await asyncio.gather(*(create() for _ in range(32)))
+
+
+async def _list_pods(server: ApiServer) -> None:
+    async with _session(server) as session, session.get(_PODS) as answer:
+        async for _ in answer.content.iter_any():
+            pass
+
+
+async def _until_listed(server: ApiServer) -> None:
+    """Wait until the API server lists the pods. It refuses while it fills its cache."""
+    async with asyncio.timeout(300):
+        while True:
+            with contextlib.suppress(aiohttp.ClientResponseError):
+                return await _list_pods(server)
+            await asyncio.sleep(0.1)
+
+
+async def pods(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """Three members under a kube-apiserver with x pods, without kubelets."""
+    for count in sizes.pods:
+        with running_cluster(command, 3, directory / str(count)) as cluster:
+            await all_ready(cluster)
+            urls = [f"http://{endpoint}" for endpoint in cluster.endpoints]
+            with running_api_server(urls) as server:
+                figures = {
+                    "create_per_s": count
+                    / await _median_s(functools.partial(_create_pods, server, count), 1),
+                    "list_s": await _median_s(functools.partial(_list_pods, server), 3),
+                    "memory_mib": max(map(cluster.resident_bytes, range(3))) / MIB,
+                }
+                figures |= await restarted(cluster, await leader_of(cluster))
+            begun_s = time.perf_counter()
+            with running_api_server(urls) as server:
+                await _until_listed(server)
+                figures["api_server_restart_s"] = time.perf_counter() - begun_s
+            with running_api_server(urls, ["--watch-cache=false"]) as server:
+                figures["uncached_list_s"] = await _median_s(functools.partial(_list_pods, server), 3)
+        yield count, figures
