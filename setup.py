@@ -21,7 +21,7 @@ NODE = Path("node")
 #: Hot, and without what mypyc can't do; the protocols that asyncio calls first are among them.
 MODULES = """
 api/catch_up api/gate api/kv api/watch
-apply/applier apply/checks apply/commands apply/range_read apply/writes
+apply/applier apply/checks apply/commands apply/range_read apply/updates apply/writes
 counting
 lease/lessor
 mvcc/events mvcc/key_blocks mvcc/key_index mvcc/operations mvcc/records mvcc/revision mvcc/rolling

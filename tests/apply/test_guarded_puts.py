@@ -4,8 +4,10 @@ The same transaction goes the long way if it compares each key as a range of one
 """
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import given
 from kvnode.apply.checks import UNLIMITED_OPS, guarded_puts
+from kvnode.apply.updates import read_update
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.status import KvError
 from kvtest.state_machine import StateMachine
@@ -67,31 +69,57 @@ def _outcome(machine: StateMachine, request: rpc.TxnRequest) -> object:
     return (type(result), str(result)) if isinstance(result, KvError) else result
 
 
-@given(
-    st.lists(
-        st.tuples(st.lists(COMPARISONS, min_size=1, max_size=3), st.lists(PUTS, max_size=3), OTHERWISE),
-        max_size=8,
+def _update(key: bytes, mod_revision: int, value: bytes, reads: bool) -> rpc.TxnRequest:
+    """Return a write of kube-apiserver."""
+    return rpc.TxnRequest(
+        compare=[{"key": key, "target": rpc.Compare.MOD, "mod_revision": mod_revision}],
+        success=[{"request_put": {"key": key, "value": value}}],
+        failure=[{"request_range": {"key": key}}] * reads,
     )
+
+
+UPDATES = st.builds(_update, KEYS, SMALL, st.just(b"y"), st.booleans()).map(
+    lambda update: (update.compare, [update.success[0].request_put], update.failure)
 )
+OTHERS = st.tuples(st.lists(COMPARISONS, min_size=1, max_size=3), st.lists(PUTS, max_size=3), OTHERWISE)
+
+
+@given(st.lists(UPDATES | OTHERS, max_size=8))
 def test_the_short_way_ends_like_the_long_one(
     requests: list[tuple[list[rpc.Compare], list[rpc.PutRequest], list[rpc.RequestOp]]],
 ) -> None:
     short, long = StateMachine(), StateMachine()
     for machine in (short, long):
         machine.do(rpc.LeaseGrantRequest(ID=1, TTL=60))
-        machine.put(b"a", b"1")
+        machine.do(rpc.PutRequest(key=b"a", value=b"1", lease=1))
     for compares, puts, otherwise in requests:
         success = [rpc.RequestOp(request_put=put) for put in puts]
         of_keys = rpc.TxnRequest(compare=compares, success=success, failure=otherwise)
         of_ranges = rpc.TxnRequest(compare=map(_as_range, compares), success=success, failure=otherwise)
         assert guarded_puts(of_ranges, UNLIMITED_OPS) is None
         assert _outcome(short, of_keys) == _outcome(long, of_ranges)
+    for machine in (short, long):
+        machine.do(rpc.LeaseRevokeRequest(ID=1))
     assert short.dump() == long.dump()
 
 
-def test_a_write_of_kube_apiserver_goes_the_short_way() -> None:
-    compare = rpc.Compare(key=b"a", target=rpc.Compare.MOD, result=rpc.Compare.EQUAL, mod_revision=5)
-    put = rpc.PutRequest(key=b"a", value=b"x")
-    otherwise = [rpc.RequestOp(request_range=rpc.RangeRequest(key=b"a"))]
-    request = rpc.TxnRequest(compare=[compare], success=[rpc.RequestOp(request_put=put)], failure=otherwise)
-    assert guarded_puts(request, 128) == [put]
+@given(st.integers(1, 300), st.integers(0, 2**50), st.integers(1, 30_000), st.booleans())
+def test_a_write_of_kube_apiserver_goes_the_short_way(
+    key_bytes: int, mod_revision: int, value_bytes: int, reads: bool
+) -> None:
+    update = b"k" * key_bytes, mod_revision, b"v" * value_bytes
+    request = _update(*update, reads)
+    assert read_update(request.SerializeToString()) == update
+    assert guarded_puts(request, 128) == [request.success[0].request_put]
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_whatever_is_taken_for_an_update_means_the_same_to_protobuf(reads: bool) -> None:
+    usual = _update(b"k", 300, b"\x18\x01\x18\x01", reads).SerializeToString()
+    for at in range(len(usual) + 1):
+        for new in (b"", *(bytes([octet]) for octet in range(256))):
+            for rest in (b"", usual[at:], usual[at + 1 :]):
+                payload = usual[:at] + new + rest
+                if (update := read_update(payload))[0]:
+                    parsed = rpc.TxnRequest.FromString(payload)
+                    assert parsed == _update(*update, bool(parsed.failure)), payload

@@ -37,6 +37,7 @@ from kvnode.apply.reads import (
     is_long_txn,
 )
 from kvnode.apply.txn import check_comparisons
+from kvnode.apply.updates import read_update
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -116,6 +117,9 @@ class KvService:
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
         self._gate.check_service(call)
+        if read_update(payload)[0]:
+            self._propose(CommandKind.TXN, payload, call)
+            return
         check_txn_size(payload, self._max_txn_ops)
         request = TxnRequest.FromString(payload)
         has_puts = guarded_puts(request, self._max_txn_ops) is not None

@@ -56,12 +56,14 @@ from kvnode.apply.txn import (
     holds,
     write_branch,
 )
+from kvnode.apply.updates import read_update
 from kvnode.apply.writes import KeyWriter
 from kvnode.auth.store import AuthStore
 from kvnode.lease.errors import LeaseNotFoundError
 from kvnode.lease.lessor import Lessor
 from kvnode.mvcc.events import RevisionChanges
 from kvnode.mvcc.operations import Operations
+from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.rolling import CHECKPOINT_ENTRIES
 from kvnode.mvcc.store import Store, read_compact_revision
 from kvnode.pb.rpc_pb2 import (
@@ -507,6 +509,9 @@ class Applier:
     def _txn(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self.is_corrupt:
             return self._alarm_error()
+        key, mod_revision, value = read_update(payload)
+        if key and not self._has_no_space and self.store.index.latest(key) >> MAIN_SHIFT == mod_revision:
+            return self._update(key, value, wants_answer)
         request = parse(TxnRequest, payload)
         puts = guarded_puts(request, UNLIMITED_OPS)
         if puts is None:
@@ -520,6 +525,16 @@ class Applier:
             else:
                 return self._put_in_txn(puts, wants_answer)
         return self._in_steps(self._txn_steps(request, wants_answer))
+
+    def _update(self, key: bytes, value: bytes, wants_answer: bool) -> ApplyResult | None:
+        """Run a transaction that ``read_update`` has recognized, and whose comparison holds."""
+        self._writer.set(key, value, 0)
+        revision = self.store.commit()
+        if not wants_answer:
+            return None
+        response = TxnResponse(succeeded=True)
+        response.header.revision = response.responses.add().response_put.header.revision = revision
+        return response
 
     def _put_in_txn(self, puts: list[PutRequest], wants_answer: bool) -> ApplyResult | None:
         """Run a transaction that only puts keys; ``_txn_steps`` would take up to three times as long."""

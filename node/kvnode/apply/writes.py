@@ -55,20 +55,25 @@ class KeyWriter:
         """Run a put that ``refusal`` has allowed; fills in ``response`` unless it is None."""
         store = self._store
         key, value, lease = request.key, request.value, request.lease
-        leases = store.leases
-        old_lease = leases.get(key, 0) if leases else 0
         if request.ignore_value:
             # The same transaction may have deleted the key after ``refusal``: then there is no value to keep.
             kept = store.index.latest(key)
             value = parse_record(store.record(kept)).value if kept else b""
         if request.ignore_lease:
-            lease = old_lease
+            lease = store.leases.get(key, 0)
         if response is not None:
             if request.prev_kv:
                 previous = store.index.latest(key)
                 if previous:
                     response.prev_kv.CopyFrom(parse_record(store.record(previous)))
             response.header.revision = store.current_revision + 1
+        self.set(key, value, lease)
+
+    def set(self, key: bytes, value: bytes, lease: int) -> None:
+        """Set a key's value and lease.  The lease must exist, or be 0."""
+        store = self._store
+        leases = store.leases
+        old_lease = leases.get(key, 0) if leases else 0
         store.put(key, value, lease)
         operations = store.operations
         operations.puts += 1
