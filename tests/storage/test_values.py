@@ -4,6 +4,8 @@ import itertools
 import os
 import shutil
 import tempfile
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import hypothesis.strategies as st
@@ -18,10 +20,11 @@ from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
 from kvnode.steps import Steps, finish
+from kvnode.storage import garbage
 from kvnode.storage.engine import ReadView, Snapshot
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.leveldb_copy import copy_database
 from kvnode.storage.values import LARGE_BYTES, VALUES
 from kvnode.storage.wal import WalEngine
@@ -303,6 +306,30 @@ def test_the_space_of_compacted_values_is_freed(tmp_path: Path) -> None:
     assert len(revisions(after)) == 3
     after.close()
     member.close()
+
+
+@pytest.mark.parametrize("size", [300, LARGE_BYTES - 1, 20_000])
+def test_the_disk_stops_growing_if_the_history_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    """Without a log, large values are in LevelDB too, as after a snapshot."""
+    round_bytes = 1 << 20
+    monkeypatch.setattr(garbage, "PART_BYTES", round_bytes)
+    options = replace(STATE_OPTIONS, write_buffer_bytes=round_bytes // 4)
+    with closing(LevelDbEngine(tmp_path / "state", options, create=True)) as engine:
+        applier, machine = Applier(engine, is_local=lambda _: False), StateMachine()
+        for _ in range(6):
+            for key in range(10):
+                put = rpc.PutRequest(key=b"%d" % key, value=bytes(size))
+                applier.apply([machine.entry(*[put] * (round_bytes // size // 10))])
+            with closing(engine.snapshot()):  # a backup, which delays the freeing
+                applier.apply([machine.entry(rpc.CompactionRequest(revision=applier.store.current_revision))])
+                while applier.store.compact_step(1000):
+                    pass
+                finish(engine.free_space())
+            finish(engine.free_space())
+            assert applier.store.operations.compacted
+            assert engine.approximate_size_bytes() < 2 * round_bytes
 
 
 def test_the_values_of_other_commands_survive_a_broken_one(

@@ -403,8 +403,8 @@ class Store:
                 seen += 1
                 # Don't compare with the current revision: a failed batch may have raised that without writing
                 # a seal.
-                if split_seal_key(db_key) < self._written_revision:
-                    batch.delete(db_key)
+                if (revision := split_seal_key(db_key)) < self._written_revision:
+                    batch.delete_record(db_key, revision, record, size)
                 continue
             if seen >= limit:
                 cursor = parse_key(db_key)
@@ -415,9 +415,10 @@ class Store:
             for dropped in index.prune(key, target):
                 if dropped >= self._compact_start:
                     break  # the walk deletes these when it reaches them, or did so before a restart
-                self._drop(batch, dropped, self.engine.outline(key_of(dropped))[1])
+                older_key = key_of(dropped)
+                self._drop(batch, dropped, older_key, *self.engine.outline(older_key))
             if not index.holds(key, packed):
-                self._drop(batch, packed, size)
+                self._drop(batch, packed, db_key, record, size)
         is_done = cursor is None
         if cursor is None:
             batch.put(COMPACTED_KEY, _encode(target))
@@ -435,12 +436,8 @@ class Store:
         self._young = {}
         self._young_bytes = 0
 
-    def _drop(self, batch: WriteBatch, packed: int, size: int) -> None:
-        db_key = key_of(packed)
-        if size < LARGE_BYTES:
-            batch.delete(db_key)
-        else:
-            batch.delete_value(db_key, size)
+    def _drop(self, batch: WriteBatch, packed: int, db_key: bytes, outline: bytes, size: int) -> None:
+        batch.delete_record(db_key, packed >> MAIN_SHIFT, outline, size)
         self.operations.compacted += 1
         self._young.pop(packed, None)
         self._old.pop(packed, None)

@@ -146,7 +146,7 @@ class State:
             self._size_s = -SIZE_AGE_S
 
     async def free_space(self) -> None:
-        """Give the space of deleted large values back to the disk; requests are served meanwhile."""
+        """Give the space of deleted records back to the disk; requests are served meanwhile."""
         is_done = False
         while not is_done:  # more may be deleted meanwhile
             # The database does not have the references of an open batch yet, so their space would be freed.

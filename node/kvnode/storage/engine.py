@@ -58,8 +58,11 @@ class WriteBatch(Protocol):
     def delete(self, key: bytes, /) -> None:
         """Remove ``key``, if it exists."""
 
-    def delete_value(self, key: bytes, size: int, /) -> None:
-        """Like ``delete``, for the record of a revision with a large value; ``size`` is the record's."""
+    def delete_record(self, key: bytes, revision: int, outline: bytes, size: int, /) -> None:
+        """Like ``delete``, for a record of ``revision`` whose space ``Engine.free_space`` should free.
+
+        ``outline`` and ``size`` are what ``Engine.outline`` returns for it.
+        """
 
     def __len__(self) -> int:
         """The number of operations in the batch."""
@@ -130,7 +133,7 @@ class Engine(ReadView, Protocol):
         """Return a record like ``outlines``, and its whole size; nothing and 0 if there is none."""
 
     def free_space(self) -> Steps[bool]:
-        """Give the space of some deleted large values back, in steps.  Return whether there were any."""
+        """Give the space of some deleted records back, in steps.  Return whether there were any."""
 
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
         """Rewrite a key range without its deleted and overwritten records.  Takes long, but blocks nobody."""

@@ -22,8 +22,10 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
 """
 
 import os
+import shutil
 import sys
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -48,6 +50,7 @@ from kvnode.storage.errors import (
     StorageFullError,
     StorageLockedError,
 )
+from kvnode.storage.garbage import BUCKET_REVISIONS, Part, parts_to_rewrite
 from kvnode.storage.index_file import is_index_file
 from kvnode.storage.leveldb_files import check_files
 from kvnode.storage.seal import read_seal
@@ -128,7 +131,16 @@ _SLOW_LEVEL0_FILES: Final = 8
 class LevelDbBatch:
     """A plyvel batch that knows its number of operations, and leaves large values in the log."""
 
-    __slots__ = ("_count", "_delete", "_put", "_values", "begin_entry", "deleted_from", "raw")
+    __slots__ = (
+        "_count",
+        "_delete",
+        "_put",
+        "_values",
+        "begin_entry",
+        "deleted_from",
+        "garbage_bytes",
+        "raw",
+    )
 
     def __init__(self, raw: Any, values: ValueFiles) -> None:
         self.raw = raw
@@ -138,6 +150,8 @@ class LevelDbBatch:
         self.begin_entry = values.begin_entry
         #: The files with values whose references this batch deletes.
         self.deleted_from: set[ValueFile] = set()
+        #: The size of the records that this batch deletes, by bucket; see ``garbage``.
+        self.garbage_bytes: dict[int, int] = {}
         self._count = 0
 
     def put(self, key: bytes, value: bytes, /) -> None:
@@ -153,8 +167,15 @@ class LevelDbBatch:
         self._delete(key)
         self._count += 1
 
-    def delete_value(self, key: bytes, size: int, /) -> None:
+    def delete_record(self, key: bytes, revision: int, outline: bytes, size: int, /) -> None:
         self.delete(key)
+        bucket = revision // BUCKET_REVISIONS
+        self.garbage_bytes[bucket] = self.garbage_bytes.get(bucket, 0) + len(key) + len(outline)
+        if len(outline) < size:
+            self.release_value(key, size)
+
+    def release_value(self, key: bytes, size: int) -> None:
+        """Note that the record of ``key`` no longer refers to its value in a file."""
         file = self._values.file_of(key)
         if file is not None:
             self.deleted_from.add(file)
@@ -390,7 +411,16 @@ class LevelDbEngine(_View):
         StorageFullError: No space to open it, because recovery writes a table.
     """
 
-    __slots__ = ("_db", "_failure", "_known_logs", "_write_batch", "_write_buffer_bytes", "on_write")
+    __slots__ = (
+        "_db",
+        "_deleted_at",
+        "_failure",
+        "_garbage_bytes",
+        "_known_logs",
+        "_write_batch",
+        "_write_buffer_bytes",
+        "on_write",
+    )
 
     def __init__(
         self,
@@ -408,6 +438,10 @@ class LevelDbEngine(_View):
         #: Gets the duration of each write, in seconds.
         self.on_write: Callable[[float], None] | None = None
         self._known_logs: list[str] = []
+        #: The size of deleted records that LevelDB may still have, by bucket; see ``garbage``.
+        self._garbage_bytes: Counter[int] = Counter()
+        #: The number of the last deletion, or 0 if ``free_space`` has looked for garbage since.
+        self._deleted_at = 0
         if not create and log is not None:
             self._values.forget_after(read_seal(self).revision)
 
@@ -440,8 +474,9 @@ class LevelDbEngine(_View):
             except plyvel.Error as error:
                 self._failure = _text_of(error)
                 raise _mapped(self.path, error) from error
-        if batch.deleted_from:
-            self._values.note_deletions(batch.deleted_from)
+        if batch.deleted_from or batch.garbage_bytes:
+            self._garbage_bytes.update(batch.garbage_bytes)
+            self._deleted_at = self._values.note_deletions(batch.deleted_from)
         if self.on_write is not None:
             self.on_write(perf_counter() - begun_s)
 
@@ -484,6 +519,42 @@ class LevelDbEngine(_View):
         return without_value(record) if is_reference(key, record) else (record, len(record))
 
     def free_space(self) -> Steps[bool]:
+        # The values come first: no batch may be open when that work begins.
+        had_values = yield from self._free_values()
+        had_garbage = yield from self._free_garbage()
+        return had_values or had_garbage
+
+    def _free_garbage(self) -> Steps[bool]:
+        """Rewrite the parts of the database that have many deleted records."""
+        deleted_at = self._deleted_at
+        # LevelDB would keep the records for an older snapshot, and might never merge their table again.
+        if not deleted_at or self._values.has_reading_before(deleted_at):
+            return False
+        parts: list[Part] = []
+        yield partial(self._find_garbage, self._garbage_bytes.copy(), parts)
+        for part in parts:
+            if self._values.has_reading_before(self._deleted_at):
+                return False
+            for bucket in part.buckets:
+                del self._garbage_bytes[bucket]
+            yield partial(self._rewrite, part)
+        if self._deleted_at == deleted_at:
+            self._deleted_at = 0
+        return bool(parts)
+
+    def _find_garbage(self, garbage_bytes: Counter[int], parts: list[Part]) -> None:
+        with self._in_use:
+            parts += parts_to_rewrite(garbage_bytes, self._db.approximate_size)
+
+    def _rewrite(self, part: Part) -> None:
+        with self._in_use:
+            # LevelDB also writes its memtable, and the rest of the tables at both ends.
+            needed_bytes = self._db.approximate_size(part.start, part.stop) + 3 * self._write_buffer_bytes
+        # If LevelDB ran out of space, it would refuse all further writes.
+        if shutil.disk_usage(self.path).free > needed_bytes:
+            self._compact(part.start, part.stop)
+
+    def _free_values(self) -> Steps[bool]:
         values = self._values
         files = values.take_unchecked()
         if not files:
@@ -507,7 +578,7 @@ class LevelDbEngine(_View):
             for key in moved[first : first + _MOVED_VALUES]:
                 record = self.get(key)
                 if record is not None:
-                    batch.delete_value(key, 0)
+                    batch.release_value(key, 0)
                     batch.put(key, record)
             self.write(batch)
             yield None

@@ -202,6 +202,11 @@ class ValueFiles:
         """Keep all present values for as long as the returned object exists."""
         return Reading(next(self._numbers), self._readings)
 
+    def has_reading_before(self, deletion: int) -> bool:
+        """Return whether a reading is open that began before the deletion with this number."""
+        # A single call, because other threads change the set.
+        return min(self._readings, default=deletion) < deletion
+
     # Adding values.
 
     def begin_entry(self, index: int, data: bytes) -> None:
@@ -299,11 +304,12 @@ class ValueFiles:
         at = bisect_right(self._first_keys, key) - 1
         return self._order[at] if at >= 0 else None
 
-    def note_deletions(self, files: Iterable[ValueFile]) -> None:
-        """Remember that references to these files were deleted, so they may have space to free."""
+    def note_deletions(self, files: Iterable[ValueFile]) -> int:
+        """Remember that references to these files were deleted.  Return the number of this deletion."""
         number = next(self._numbers)
         for file in files:
             file.is_checked, file.deleted_at = False, number
+        return number
 
     def take_unchecked(self) -> list[ValueFile]:
         """Return some files that may have space to free, and mark them as checked.
@@ -311,12 +317,12 @@ class ValueFiles:
         Leave out files whose deleted values are still being read, and files with a second name: the log still
         has them, or somebody is copying them.
         """
-        # A single call, because other threads change the set.
-        oldest = min(self._readings, default=next(self._numbers))
         free = (
             file
             for file in self._order
-            if not file.is_checked and file.deleted_at < oldest and os.stat(file.path).st_nlink == 1
+            if not file.is_checked
+            and not self.has_reading_before(file.deleted_at)
+            and os.stat(file.path).st_nlink == 1
         )
         found = list(itertools.islice(free, _FILES_AT_ONCE))
         for file in found:

@@ -50,7 +50,7 @@ class MemoryBatch:
     def delete(self, key: bytes, /) -> None:
         self.operations.append((bytes(key), _DELETED))
 
-    def delete_value(self, key: bytes, size: int, /) -> None:
+    def delete_record(self, key: bytes, revision: int, outline: bytes, size: int, /) -> None:
         self.delete(key)
 
     def delete_range(self, start: bytes, stop: bytes, /) -> None:

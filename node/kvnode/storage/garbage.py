@@ -1,0 +1,63 @@
+"""Finds the parts of a state database that are worth rewriting, because many of their records are deleted.
+
+LevelDB frees a record's space only when it merges the record's table with the one that has the deletion.  It
+merges a level once that is full, and deletions are too small to fill one.  So without help, a database that
+keeps 0.4 GB of values of 1 kB grows by everything that is written: to 3.2 GB after 3.2 million puts.
+
+The counts are only in memory.  What a restart forgets is freed together with later garbage around it, or by a
+defragmentation.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from kvnode.storage.keyspace import revision_key
+
+__all__ = ["BUCKET_REVISIONS", "Part", "parts_to_rewrite"]
+
+#: Garbage is counted in buckets of this many successive revisions.
+BUCKET_REVISIONS: Final = 4096
+#: Rewrite about this much at a time.  Meanwhile the state's thread does nothing else.
+PART_BYTES = 64 << 20
+#: Rewrite a part once this share of it is garbage.  So freeing a byte costs at most three written ones.
+GARBAGE_SHARE: Final = 0.25
+
+
+class Part(NamedTuple):
+    """A range of keys."""
+
+    start: bytes
+    stop: bytes
+    #: Those of its buckets that have garbage.
+    buckets: list[int]
+
+
+def parts_to_rewrite(
+    garbage_bytes: Mapping[int, int], size_bytes: Callable[[bytes, bytes], int]
+) -> list[Part]:
+    """Return the parts with much garbage, oldest first.
+
+    Args:
+        garbage_bytes: The size of the deleted records in each bucket.
+        size_bytes: Returns the space that a range of keys takes on disk.
+    """
+    buckets = sorted(garbage_bytes)
+    parts = []
+    first = 0
+
+    def size_up_to(bucket: int) -> int:
+        return size_bytes(_start(buckets[first]), _start(bucket + 1))
+
+    while first < len(buckets):
+        end = bisect_right(buckets, PART_BYTES, first + 1, key=size_up_to)
+        own = buckets[first:end]
+        # A small part needs as much garbage as a full one, because LevelDB rewrites whole tables.
+        if sum(garbage_bytes[each] for each in own) >= GARBAGE_SHARE * max(PART_BYTES, size_up_to(own[-1])):
+            parts.append(Part(_start(own[0]), _start(own[-1] + 1), own))
+        first = end
+    return parts
+
+
+def _start(bucket: int) -> bytes:
+    return revision_key(bucket * BUCKET_REVISIONS, 0)
