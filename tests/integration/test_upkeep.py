@@ -99,6 +99,18 @@ async def test_the_index_is_saved_for_a_compaction_that_begins_during_another(cl
     await eventually(is_saved, what="the index is saved for the second compaction")
 
 
+async def test_a_compaction_keeps_up_with_new_writes(cluster: MakeCluster) -> None:
+    # With all its pauses, this compaction would take 200 s.
+    member = cluster(1, compaction_sleep_interval="100ms", compaction_batch_limit="1")[0]
+    async with Client(member.client_url, timeout_s=30.0) as client:
+        await asyncio.gather(*(client.put("k", str(n)) for n in range(2000)))
+        revision = (await client.range("x")).header.revision
+        compaction = asyncio.create_task(client.compact(revision, is_physical=True))
+        while not compaction.done():
+            await asyncio.gather(*(client.put("k", str(n)) for n in range(100)))
+        await compaction
+
+
 async def test_defragmentation_under_writes_loses_nothing_and_frees_space(
     trio: ClusterProcesses, client: Client
 ) -> None:

@@ -19,9 +19,13 @@ from kvnode.status import KvError
 
 __all__ = ["Compaction"]
 
-#: Maximum number of records that a compaction examines in one turn, even if --compaction-batch-limit is
-#: higher.
+#: Maximum number of records that a compaction examines at once, even if --compaction-batch-limit is higher.
 SLICE_RECORDS = 250
+#: A compaction pauses only after it has examined this many records for each new put.  Otherwise a busy member
+#: would write faster than it deletes, and fill its disk.
+RECORDS_PER_PUT = 2
+#: While a compaction is behind, it takes this much time of each turn of the event loop.
+CATCH_UP_S = 0.005
 
 log = logging.getLogger(__name__)
 
@@ -59,21 +63,32 @@ class Compaction:
         stats, config = self._stats, self._config
         stats.compaction_begun_s = time.time()
         records = min(config.compaction_batch_limit, SLICE_RECORDS)
+        pause_s = config.compaction_sleep_interval_s * records / config.compaction_batch_limit
         await self._saved_index.save_if_outdated()
-        is_unfinished = True
-        while is_unfinished:
-            begun_s = time.perf_counter()
-            is_unfinished = self._state.applier.store.compact_step(records)
-            took_s = time.perf_counter() - begun_s
-            stats.compaction_slice_ms.observe(took_s * 1000)
-            if is_unfinished:
-                # Pause as configured, but at least as long as the slice took.
-                pause_s = config.compaction_sleep_interval_s * records / config.compaction_batch_limit
+        puts_before, examined = stats.operations.puts, 0
+        turn_begun_s = time.perf_counter()
+        while self._delete_slice(records):
+            is_paused = self._state.applier.store.is_paused  # then the slice did nothing
+            examined += 0 if is_paused else records
+            took_s = time.perf_counter() - turn_begun_s
+            if examined >= RECORDS_PER_PUT * (stats.operations.puts - puts_before):
                 await asyncio.sleep(max(pause_s, took_s))
+            elif is_paused or took_s >= CATCH_UP_S:
+                await asyncio.sleep(0)
+            else:
+                continue
+            turn_begun_s = time.perf_counter()
         # For the next start, if another compaction has begun meanwhile.
         await self._saved_index.save_if_outdated()
         self._jobs.start("freeing space", self._state.free_space)
         stats.compaction_ms.observe((time.time() - stats.compaction_begun_s) * 1000)
+
+    def _delete_slice(self, records: int) -> bool:
+        """Return whether more records remain."""
+        begun_s = time.perf_counter()
+        is_unfinished = self._state.applier.store.compact_step(records)
+        self._stats.compaction_slice_ms.observe((time.perf_counter() - begun_s) * 1000)
+        return is_unfinished
 
     async def follow_policy(self) -> None:
         """As leader: compact as ``--auto-compaction-mode`` and ``--auto-compaction-retention`` say."""

@@ -186,7 +186,9 @@ class NodeConfig:
         "500", "Number of records that a compaction processes before it pauses.", at_least="1"
     )
     """The default takes about a millisecond."""
-    compaction_sleep_interval_s: float = flag("2ms", "How long a compaction pauses each time.", at_least="0")
+    compaction_sleep_interval_s: float = flag(
+        "2ms", "How long a compaction pauses each time, unless it falls behind new writes.", at_least="0"
+    )
     auto_compaction_mode: CompactionMode = flag(
         "periodic", "What --auto-compaction-retention counts: periodic means time, revision means revisions."
     )
