@@ -7,7 +7,6 @@ from kvnode.raft.types import ConfState, Index
 from kvnode.server.config import NodeConfig
 from kvnode.server.consensus import Consensus
 from kvnode.server.jobs import Jobs
-from kvnode.server.saved_index import SavedIndex
 from kvnode.server.snapshots import Snapshots
 from kvnode.server.state import State
 from kvnode.server.stats import MemberStats
@@ -33,7 +32,6 @@ class LogCompaction:
         config: NodeConfig,
         consensus: Consensus,
         state: State,
-        saved_index: SavedIndex,
         snapshots: Snapshots,
         jobs: Jobs,
         stats: MemberStats,
@@ -42,7 +40,6 @@ class LogCompaction:
         self._catch_up_count = config.snapshot_catchup_entries
         self._consensus = consensus
         self._state = state
-        self._saved_index = saved_index
         self._snapshots = snapshots
         self._jobs = jobs
         self._stats = stats
@@ -74,8 +71,6 @@ class LogCompaction:
             self._compact(index, conf_state)
             # A job of its own: the log must not grow meanwhile.
             self._jobs.start("freeing space", self._state.free_space)
-        if self._state.applier.store.is_index_due:
-            self._jobs.start("saving the index", self._saved_index.save_if_due)
 
     def _compact(self, index: Index, conf_state: ConfState) -> None:
         self._log.create_snapshot(index, conf_state)

@@ -103,11 +103,9 @@ class Member:
             config, consensus, state, transport, calls, self.leadership, stats
         )
         self.disk = Disk(config, consensus, state, jobs, stats)
-        saved_index = SavedIndex(config, data, opened.log, state)
-        self._compaction = Compaction(config, consensus, state, saved_index, jobs, stats)
-        self._log_compaction = LogCompaction(
-            config, consensus, state, saved_index, self.snapshots, jobs, stats
-        )
+        self._saved_index = SavedIndex(config, data, opened.log, state)
+        self._compaction = Compaction(config, consensus, state, self._saved_index, jobs, stats)
+        self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)
         self._corruption = CorruptionChecks(config, consensus, state, transport, calls)
         self._joining = Joining(config, consensus, state, self._corruption)
 
@@ -201,6 +199,7 @@ class Member:
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
         start("keeping the cluster version", partial(keep_cluster_version, self.consensus, state))
+        start("saving the index", self._saved_index.keep_recent)
         start("keeping room on the disk", self.disk.keep_room)
         start("comparing clusters with the other members", self._compare_clusters)
         for name, check in self._corruption.jobs():

@@ -16,6 +16,11 @@ from kvnode.storage.log_store import LogStore
 
 __all__ = ["SavedIndex"]
 
+#: How often to check whether the index should be saved.
+CHECK_S = 1.0
+#: The pause after an attempt, so that a full disk doesn't cause a warning at every check.
+PAUSE_S = 10.0
+
 log = logging.getLogger(__name__)
 
 
@@ -29,10 +34,13 @@ class SavedIndex:
         self._state = state
         self._is_saving = asyncio.Lock()
 
-    async def save_if_due(self) -> None:
-        """Save the index if much was written since the last time."""
-        if self._state.applier.store.is_index_due:
-            await self._save()
+    async def keep_recent(self) -> None:
+        """Save the index whenever a start would read much: after many writes, a snapshot or a restore."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            if self._state.applier.store.is_index_due:
+                await self._save()
+                await asyncio.sleep(PAUSE_S)
 
     async def save_if_outdated(self) -> None:
         """Save the index if a compaction makes the last copy useless."""
