@@ -242,14 +242,20 @@ async def _steady(
 async def _peaks(cluster: Cluster, leader: Connection, until: asyncio.Future[Any]) -> dict[str, float]:
     """Return the most memory and disk that a member has used, and the most data that the leader has kept."""
     members = range(len(cluster.members))
-    memory = disk = kept = 0
+    memory = heap = disk = kept = 0
     while not until.done():
         await asyncio.wait([until], timeout=3)
         memory = max(memory, *map(cluster.resident_bytes, members))
+        heap = max(heap, *map(cluster.heap_bytes, members))
         disk = max(disk, await asyncio.to_thread(max, map(cluster.disk_bytes, members)))
         status = await call(leader, MAINTENANCE + "Status", pb.StatusRequest())
         kept = max(kept, pb.StatusResponse.FromString(status).dbSizeInUse)
-    return {"memory_mib": memory / MIB, "disk_mib": disk / MIB, "kept_mib": kept / MIB}
+    return {
+        "memory_mib": memory / MIB,
+        "heap_mib": heap / MIB,
+        "disk_mib": disk / MIB,
+        "kept_mib": kept / MIB,
+    }
 
 
 async def _puts(opened: list[Connection], _: Sizes) -> _Load:

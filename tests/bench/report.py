@@ -34,6 +34,7 @@ _STEADY = (
     "write_max_ms",
     "write_cpu_us",
     "memory_mib",
+    "heap_mib",
     "disk_mib",
     "kept_mib",
 )
@@ -43,7 +44,7 @@ COLUMNS = {
     "clients, etcd's benchmark": _ETCDS,
     "clients over TLS, etcd's benchmark": _ETCDS,
     "clients, own load": (*_ETCDS, "put_cpu_us", "range_cpu_us"),
-    "keys": (*_ETCDS, "count_ms", "page_of_500_ms", "memory_mib", "restart_s"),
+    "keys": (*_ETCDS, "count_ms", "page_of_500_ms", "memory_mib", "heap_mib", "restart_s"),
     "value bytes": (*_ETCDS, "put_cpu_us", "memory_mib", "restart_s"),
     "objects of 20 kB": (
         "put_per_s",

@@ -71,6 +71,11 @@ class Cluster:
         pages = int(Path(f"/proc/{self.members[index].pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
+    def heap_bytes(self, index: int = 0) -> int:
+        """Return the resident memory without mapped files, which the kernel can take back at any time."""
+        _, resident, mapped, *_ = Path(f"/proc/{self.members[index].pid}/statm").read_text().split()
+        return (int(resident) - int(mapped)) * os.sysconf("SC_PAGE_SIZE")
+
     def disk_bytes(self, index: int = 0) -> int:
         """Return the space that a member's data takes. A file with two names counts once."""
         blocks = {}

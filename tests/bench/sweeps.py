@@ -322,6 +322,7 @@ async def keys(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Me
                     )
                     figures[f"{name}_ms"] = load.quantile_s(0.5) * 1e3
                 figures["memory_mib"] = cluster.resident_bytes() / MIB
+                figures["heap_mib"] = cluster.heap_bytes() / MIB
             figures |= await restarted(cluster)
             yield count, figures
 
