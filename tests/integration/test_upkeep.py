@@ -33,6 +33,15 @@ log_compaction.LOG_BYTES = 2 << 20
 sys.exit(main())
 """
 
+_PROGRAM_WITH_SMALL_LOG = """
+import sys
+from kvnode.cli import main
+from kvnode.server import log_compaction
+
+log_compaction.LOG_BYTES, log_compaction.ABSENCE_BYTES = 1 << 20, 8 << 20
+sys.exit(main())
+"""
+
 MakeCluster = Callable[..., ClusterProcesses]
 
 
@@ -274,3 +283,23 @@ async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
         async with Client(receiver.client_url) as reader:
             await eventually(lambda: reader.get("meanwhile79"), what="the member catches up")
     assert sum(member.log_text.count("sent snapshot at index") for member in members) == 1
+
+
+async def test_a_member_of_a_large_store_needs_no_snapshot_after_a_short_absence(
+    cluster: MakeCluster,
+) -> None:
+    members = cluster(3, command=[sys.executable, "-c", _PROGRAM_WITH_SMALL_LOG])
+    async with Client(members.endpoints, timeout_s=30.0) as client:
+        for number in range(100):
+            await client.put(f"before{number}", "v" * 100_000)
+    await equal_hashes(members)
+    # The next leader doesn't know which entries this one has.
+    absent = await asyncio.to_thread(members.leader)
+    absent.kill()
+    async with Client([each.client_url for each in members if each is not absent], timeout_s=30.0) as client:
+        for number in range(50):
+            await client.put(f"meanwhile{number}", "v" * 100_000)
+    snapshots = absent.log_text.count("continuing from the leader's snapshot")
+    await asyncio.to_thread(absent.restart)
+    await equal_hashes(members)
+    assert absent.log_text.count("continuing from the leader's snapshot") == snapshots

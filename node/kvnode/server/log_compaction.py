@@ -18,6 +18,10 @@ LOG_BYTES = 32 * 2**20
 #: Entries that a slower member needs may take more: as much as the state, which it would get instead, but not
 #: more than the free space divided by this.
 FREE_SPACE_PART = 4
+#: If the state is larger than this, the log also keeps up to this many bytes for a member that is away.
+#: Otherwise each restart in a busy cluster would cost a copy of the state.  A start reads the whole log,
+#: which takes longer the more it keeps.
+ABSENCE_BYTES = 512 * 2**20
 #: The log never keeps many more entries, because each needs some 200 bytes of memory, and time at a start.
 MAX_ENTRIES = 500_000
 
@@ -75,11 +79,15 @@ class LogCompaction:
     def _compact(self, index: Index, conf_state: ConfState) -> None:
         self._log.create_snapshot(index, conf_state)
         needed = self._needed_by_peers()
-        keep_from = min(index - self._catch_up_count, needed)
         spare_bytes = min(self._state.used_bytes, self._stats.disk_free_bytes // FREE_SPACE_PART)
+        if self._state.used_bytes > ABSENCE_BYTES and self._is_peer_away():
+            # A new leader doesn't know which entries that member has.
+            keep_from, usual_bytes = 0, max(LOG_BYTES, min(ABSENCE_BYTES, spare_bytes))
+        else:
+            keep_from, usual_bytes = min(index - self._catch_up_count, needed), LOG_BYTES
         while len(self._marks) > 1:
             mark, bytes_before = self._marks[0]
-            limit_bytes = LOG_BYTES if mark <= needed else max(LOG_BYTES, spare_bytes)
+            limit_bytes = usual_bytes if mark <= needed else max(LOG_BYTES, spare_bytes)
             if self._applied_bytes - bytes_before <= limit_bytes and index - mark <= MAX_ENTRIES:
                 break
             keep_from = max(keep_from, min(mark, index))
@@ -89,6 +97,12 @@ class LogCompaction:
         if keep_from > self._log.first_index():
             self._log.compact(keep_from)
             log.info("compacted the log up to index %d", keep_from)
+
+    def _is_peer_away(self) -> bool:
+        """Return whether this member leads, and another one doesn't answer or hasn't said what it has."""
+        node = self._consensus.node
+        others = [each for member_id, each in node.status().progress.items() if member_id != node.member_id]
+        return not all(each.recent_active and each.match_index for each in others)
 
     def _needed_by_peers(self) -> Index:
         """Return the lowest index that an active peer has, in its log or in the state being sent to it.
