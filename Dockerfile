@@ -2,7 +2,7 @@
 #   docker build --target node -t kvcluster-node .
 #   docker build --target operator -t kvcluster-operator .
 # BASE_IMAGE can be any Debian image with Python 3.11 or later, venv and pip. BUILD_IMAGE needs
-# the same Python, and a C compiler and Python's headers. Without these two, members are slower.
+# the same Python with its headers, and a C compiler. Without a compiler, members are slower.
 ARG BASE_IMAGE=python:3.11-slim-bookworm
 ARG BUILD_IMAGE=python:3.11-bookworm
 

@@ -1,8 +1,8 @@
 """Compiles the member's hot modules to machine code with mypyc.
 
-A wheel gets them compiled.  An editable install stays as it is written, so that an edit takes effect;
-``make compiled`` runs ``setup.py compile`` for a checkout, whose modules are used for as long as they fit
-the sources (``kvnode.compiled``).  Without a compiler everything runs as Python.
+A wheel contains the compiled modules.  An editable install runs the sources, so that edits take effect.
+In a checkout, ``make compiled`` runs ``setup.py compile``.  Members then use the compiled modules until one
+of their sources changes (``kvnode.compiled``).  Without a C compiler, everything runs as Python.
 """
 
 import compileall
@@ -18,7 +18,7 @@ from setuptools import Command, setup
 from setuptools.command.build_ext import build_ext
 
 NODE = Path("node")
-#: Hot, and without what mypyc can't do; the protocols that asyncio calls first are among them.
+#: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
 api/catch_up api/gate api/kv api/watch
 apply/applier apply/checks apply/commands apply/range_read apply/writes
@@ -47,7 +47,7 @@ def extensions() -> list:
         needed = "a C compiler and Python's headers (on Debian and Ubuntu: apt-get install gcc python3-dev)"
         print(f"kvnode stays pure Python, which is slower: compiling needs {needed}", file=sys.stderr)
         return []
-    from mypyc.build import mypycify  # only where something is compiled
+    from mypyc.build import mypycify  # not at the top: `make demo` runs this file without mypy
 
     os.environ["MYPYPATH"] = str(NODE)
     return mypycify(
@@ -67,7 +67,7 @@ def extensions() -> list:
 
 
 class BuildExtensions(build_ext):
-    """All of them, or, where no compiler is, none."""
+    """Builds all extensions, or none if one of them fails."""
 
     def run(self) -> None:
         try:
@@ -80,7 +80,7 @@ class BuildExtensions(build_ext):
 
 
 class Compile(Command):
-    """Give a checkout its bytecode and its compiled modules, unless it has them."""
+    """Builds a checkout's bytecode and compiled modules, unless they are up to date."""
 
     user_options: list = []  # noqa: RUF012 - setuptools wants a list
 
@@ -91,13 +91,13 @@ class Compile(Command):
         pass
 
     def run(self) -> None:
-        # Python itself keeps no bytecode where PYTHONDONTWRITEBYTECODE is set, and each start takes half as
-        # long again.
+        # With PYTHONDONTWRITEBYTECODE, Python saves no bytecode, and each start would take 50 % longer.
         compileall.compile_dir(NODE, quiet=1)
         target = Path("build", "compiled", sys.implementation.cache_tag)
         listed = target / "sources.json"
         names = {f"kvnode.{module.replace('/', '.')}": NODE / "kvnode" / f"{module}.py" for module in MODULES}
-        # Compared first at a start, as it is quicker; read first here, so that no edit hides between.
+        # A member skips the hash if a file's time and size match.  Read these before the content, so that
+        # an edit in between causes a mismatch.
         status = {name: path.stat() for name, path in names.items()}
         stamps = {name: [each.st_mtime_ns, each.st_size] for name, each in status.items()}
         hashes = {name: hashlib.sha256(path.read_bytes()).hexdigest() for name, path in names.items()}
