@@ -61,7 +61,7 @@ func TestHistories(t *testing.T) {
 		{"a lost write", false, []*call{put(1, 2, "a", 2), get(3, 4, "", 0)}},
 		{"a read of what nobody wrote", false, []*call{put(1, 2, "a", 2), get(3, 4, "b", 2)}},
 		{"a read during a write sees either", true, []*call{put(1, 9, "a", 2), get(2, 3, "", 0), get(4, 5, "a", 2)}},
-		{"what was read is not unread", false, []*call{put(1, 9, "a", 2), get(2, 3, "a", 2), get(4, 5, "", 0)}},
+		{"a later read can't see an older value", false, []*call{put(1, 9, "a", 2), get(2, 3, "a", 2), get(4, 5, "", 0)}},
 		{"an unknown write happens late", true, []*call{put(1, 0, "a", 0), get(2, 3, "", 0), get(4, 5, "a", 7)}},
 		{"an unknown write never happens", true, []*call{put(1, 0, "a", 0), get(2, 3, "", 0), get(4, 5, "", 0)}},
 		{"an unknown write happens once", false, []*call{

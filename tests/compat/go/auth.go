@@ -88,7 +88,7 @@ func (t *T) withAuth() {
 	t.must(err)
 	t.cli = root
 	t.cleanup(func() {
-		// The time of the check may be over.
+		// The check's deadline may have passed.
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		t.ctx = ctx
@@ -180,11 +180,11 @@ func authUsers(t *T) {
 	_, err = t.cli.UserRevokeRole(t.ctx, "ann", "zebra")
 	t.refused("revoked twice", err, rpctypes.ErrRoleNotGranted)
 	_, err = t.cli.UserGrantRole(t.ctx, "ann", "none")
-	t.refused("a role that is not there", err, rpctypes.ErrRoleNotFound)
+	t.refused("an unknown role", err, rpctypes.ErrRoleNotFound)
 	_, err = t.cli.UserGrantRole(t.ctx, "none", "ape")
-	t.refused("a user that is not there", err, rpctypes.ErrUserNotFound)
+	t.refused("an unknown user", err, rpctypes.ErrUserNotFound)
 	_, err = t.cli.UserChangePassword(t.ctx, "none", "x")
-	t.refused("the password of nobody", err, rpctypes.ErrUserNotFound)
+	t.refused("changing the password of an unknown user", err, rpctypes.ErrUserNotFound)
 	_, err = t.cli.UserDelete(t.ctx, "none")
 	t.refused("deleting nobody", err, rpctypes.ErrUserNotFound)
 	_, err = t.cli.UserGet(t.ctx, "none")
@@ -204,7 +204,7 @@ func authRoles(t *T) {
 	t.permit("reader", "write a")
 	t.permit("reader", "readwrite a")
 	_, err = t.cli.RoleGrantPermission(t.ctx, "none", "a", "", clientv3.PermissionType(clientv3.PermRead))
-	t.refused("to no role", err, rpctypes.ErrRoleNotFound)
+	t.refused("a permission for an unknown role", err, rpctypes.ErrRoleNotFound)
 	role, err := t.cli.RoleGet(t.ctx, "reader")
 	t.must(err)
 	t.equal("permissions", len(role.Perm), 2)
@@ -238,15 +238,15 @@ func authPermissions(t *T) {
 	_, err := ann.Get(t.ctx, t.key("r"))
 	t.must(err)
 	_, err = ann.Put(t.ctx, t.key("r"), "x")
-	t.denied("put where one may read", err)
+	t.denied("put with read permission only", err)
 	_, err = ann.Put(t.ctx, t.key("w"), "x")
 	t.must(err)
 	_, err = ann.Get(t.ctx, t.key("w"))
-	t.denied("get where one may write", err)
+	t.denied("get with write permission only", err)
 	_, err = ann.Put(t.ctx, t.key("w"), "y", clientv3.WithPrevKV())
-	t.denied("put that shows what was there", err)
+	t.denied("put with prev_kv", err)
 	_, err = ann.Delete(t.ctx, t.key("w"), clientv3.WithPrevKV())
-	t.denied("deletion that shows what was there", err)
+	t.denied("deletion with prev_kv", err)
 	_, err = ann.Delete(t.ctx, t.key("w"))
 	t.must(err)
 	_, err = ann.Put(t.ctx, t.key("m5"), "x", clientv3.WithPrevKV())
@@ -254,9 +254,9 @@ func authPermissions(t *T) {
 	_, err = ann.Get(t.ctx, t.key("m"), clientv3.WithRange(t.key("n")))
 	t.must(err)
 	_, err = ann.Get(t.ctx, t.key("m"), clientv3.WithRange(t.key("o")))
-	t.denied("a range beyond", err)
+	t.denied("a range that exceeds the permission", err)
 	_, err = ann.Get(t.ctx, t.key("m"), clientv3.WithFromKey())
-	t.denied("everything from there", err)
+	t.denied("a range without an end", err)
 	_, err = ann.Get(t.ctx, t.key("r"), clientv3.WithSerializable())
 	t.must(err)
 	_, err = ann.Get(t.ctx, t.key("x"), clientv3.WithSerializable())
@@ -307,7 +307,7 @@ func authTransactions(t *T) {
 		t.equal("writes after "+what, t.get(t.key("w")).Kvs[0].Version, 1)
 	}
 	got := t.get(t.key("w"))
-	t.equal("writes of all that", got.Kvs[0].Version, 1)
+	t.equal("version at the end", got.Kvs[0].Version, 1)
 }
 
 func authWatches(t *T) {
@@ -327,7 +327,7 @@ func authWatches(t *T) {
 			strings.Contains(response.Err().Error(), "permission denied"))
 	}
 	t.put(t.key("b"), "1")
-	t.equal("the permitted one goes on", t.told(events, 1), "PUT b=1")
+	t.equal("the permitted watch continues", t.nextEvents(events, 1), "PUT b=1")
 }
 
 func authLeases(t *T) {
@@ -336,9 +336,9 @@ func authLeases(t *T) {
 	id := t.grant(600)
 	t.put(t.key("b"), "1", clientv3.WithLease(id))
 	_, err := ann.Revoke(t.ctx, id)
-	t.denied("revoking what would delete another's key", err)
+	t.denied("revoking a lease with another user's key", err)
 	_, err = ann.TimeToLive(t.ctx, id, clientv3.WithAttachedKeys())
-	t.denied("keys that one may not read", err)
+	t.denied("listing a lease's keys without read permission", err)
 	_, err = ann.TimeToLive(t.ctx, id)
 	t.must(err)
 	own, err := ann.Grant(t.ctx, 600)
@@ -348,7 +348,7 @@ func authLeases(t *T) {
 	_, err = ann.KeepAliveOnce(t.ctx, own.ID)
 	t.must(err)
 	_, err = ann.Put(t.ctx, t.key("a"), "1", clientv3.WithLease(id))
-	t.denied("joining a lease with another's key", err)
+	t.denied("put on a lease with another user's key", err)
 	_, err = ann.Revoke(t.ctx, own.ID)
 	t.must(err)
 	t.revoke(id)
@@ -359,7 +359,7 @@ func authLeases(t *T) {
 func (t *T) expiresUnderAuth() {
 	id := t.grant(2)
 	t.put(t.key("b"), "1", clientv3.WithLease(id))
-	t.eventually("the key goes", func() bool { return t.get(t.key("b")).Count == 0 })
+	t.eventually("the key expires", func() bool { return t.get(t.key("b")).Count == 0 })
 }
 
 func authRootOnly(t *T) {
@@ -375,7 +375,7 @@ func authRootOnly(t *T) {
 	_, err = ann.RoleAdd(t.ctx, "x")
 	t.denied("a new role", err)
 	_, err = ann.UserGrantRole(t.ctx, "ann", "root")
-	t.denied("more for oneself", err)
+	t.denied("raising the user's own rights", err)
 	_, err = ann.AuthDisable(t.ctx)
 	t.denied("disabling", err)
 	_, err = ann.MemberRemove(t.ctx, 4711)
@@ -436,7 +436,7 @@ func authTokensRenewed(t *T) {
 		t.must(err)
 		_, err = ann.Get(t.ctx, t.key("a"))
 		t.must(err)
-		t.equal("event", t.told(events, 1), fmt.Sprintf("PUT a=%d", i))
+		t.equal("event", t.nextEvents(events, 1), fmt.Sprintf("PUT a=%d", i))
 	}
 }
 
@@ -463,11 +463,11 @@ func authPasswords(t *T) {
 	_, err = t.cli.UserAddWithOptions(t.ctx, "bob", "", &clientv3.UserAddOptions{NoPassword: true})
 	t.must(err)
 	_, err = t.cli.Authenticate(t.ctx, "bob", "")
-	t.refused("one who has none", err, "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user")
+	t.refused("a user without a password", err, "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user")
 	_, err = t.cli.UserDelete(t.ctx, "ann")
 	t.must(err)
 	_, err = ann.Put(t.ctx, t.key("a"), "2")
-	t.is("one who is deleted", err != nil)
+	t.is("a deleted user is refused", err != nil)
 }
 
 func authRootIsKept(t *T) {

@@ -46,7 +46,7 @@ func memberSync(t *T) {
 
 func memberRefused(t *T) {
 	members := t.members().Members
-	t.patientlyRefused("a URL that is another's", rpctypes.ErrPeerURLExist, func() error {
+	t.patientlyRefused("another member's URL", rpctypes.ErrPeerURLExist, func() error {
 		_, err := t.cli.MemberAddAsLearner(t.ctx, members[0].PeerURLs)
 		return err
 	})
@@ -103,13 +103,13 @@ func learner(t *T) {
 	t.refused("a put to a learner", err, "etcdserver: rpc not supported for learner")
 	status, err := cli.Status(t.ctx, joining.ClientURL)
 	t.must(err)
-	t.is("its status says it learns", status.IsLearner)
+	t.is("the status reports a learner", status.IsLearner)
 
 	t.patiently("promoted", func() error {
 		_, err := t.cli.MemberPromote(t.ctx, id)
 		return err
 	})
-	t.eventually("it serves all", func() bool {
+	t.eventually("the promoted member serves requests", func() bool {
 		_, err := cli.Put(t.ctx, t.key("a"), "2")
 		return err == nil
 	})

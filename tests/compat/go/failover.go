@@ -21,12 +21,12 @@ var failoverChecks = []check{
 // replaceLeader kills the leader, waits for a new one, and restarts the old one.
 func (t *T) replaceLeader() {
 	t.ask("kill-leader", nil)
-	t.pauseUntilLed()
+	t.waitForLeader()
 	t.ask("restart", nil)
 }
 
-// pauseUntilLed waits until a write succeeds. That needs a new leader.
-func (t *T) pauseUntilLed() {
+// waitForLeader waits until a write succeeds. That needs a new leader.
+func (t *T) waitForLeader() {
 	t.eventually("writes succeed again", func() bool {
 		ctx, cancel := context.WithTimeout(t.ctx, 2*time.Second)
 		defer cancel()

@@ -67,7 +67,7 @@ func valuesOf(kvs []*mvccpb.KeyValue) string {
 func putAndGet(t *T) {
 	put, err := t.cli.Put(t.ctx, t.key("a"), "1")
 	t.must(err)
-	t.is("no pair before unless asked for", put.PrevKv == nil)
+	t.is("no prev_kv unless requested", put.PrevKv == nil)
 	got := t.get(t.key("a"))
 	t.equal("value", valuesOf(got.Kvs), "1")
 	t.equal("revision", got.Header.Revision, put.Header.Revision)
@@ -82,7 +82,7 @@ func putAndGet(t *T) {
 func versionsAndRevisions(t *T) {
 	first := t.put(t.key("a"), "1")
 	second := t.put(t.key("a"), "1")
-	t.equal("revision of an equal put", second, first+1)
+	t.equal("revision after writing the same value again", second, first+1)
 	kv := t.get(t.key("a")).Kvs[0]
 	t.equal("version, create, mod, lease", []int64{kv.Version, kv.CreateRevision, kv.ModRevision, kv.Lease},
 		[]int64{2, first, second, 0})
@@ -116,7 +116,7 @@ func putOptions(t *T) {
 	t.equal("value and lease, value ignored", words(string(kv.Value), kv.Lease), "4 0")
 	_, err = t.cli.Revoke(t.ctx, lease.ID)
 	t.must(err)
-	t.equal("a detached key after its lease", valuesOf(t.get(key).Kvs), "4")
+	t.equal("a detached key outlives its lease", valuesOf(t.get(key).Kvs), "4")
 }
 
 func putRefused(t *T) {
@@ -127,9 +127,9 @@ func putRefused(t *T) {
 	_, err = t.cli.Put(t.ctx, t.key("none"), "v", clientv3.WithIgnoreLease())
 	t.refused("no lease to keep", err, rpctypes.ErrKeyNotFound)
 	_, err = t.cli.Put(t.ctx, t.key("none"), "v", clientv3.WithIgnoreValue())
-	t.refused("a value, and not", err, rpctypes.ErrValueProvided)
+	t.refused("a value together with ignore_value", err, rpctypes.ErrValueProvided)
 	_, err = t.cli.Put(t.ctx, t.key("none"), "v", clientv3.WithIgnoreLease(), clientv3.WithLease(9))
-	t.refused("a lease, and not", err, rpctypes.ErrLeaseProvided)
+	t.refused("a lease together with ignore_lease", err, rpctypes.ErrLeaseProvided)
 	_, err = t.cli.Put(t.ctx, t.key("none"), "v", clientv3.WithLease(4711))
 	t.refused("unknown lease", err, rpctypes.ErrLeaseNotFound)
 	t.equal("keys after all that", t.get(t.key(""), clientv3.WithPrefix()).Count, 0)
@@ -195,7 +195,7 @@ func ranges(t *T) {
 	t.equal("start is end", t.get(t.key("b"), clientv3.WithRange(t.key("b"))).Count, 0)
 	t.equal("from a key on, three", keysOf(t.get(t.key("c"), clientv3.WithFromKey(), clientv3.WithLimit(3)).Kvs), "c d e")
 	everything := t.get("", clientv3.WithPrefix(), clientv3.WithCountOnly())
-	t.is("everything is at least that", everything.Count >= 5)
+	t.is("the whole store has at least these keys", everything.Count >= 5)
 	t.equal("everything, from key", t.get("\x00", clientv3.WithFromKey(), clientv3.WithCountOnly()).Count, everything.Count)
 }
 
@@ -227,7 +227,7 @@ func pages(t *T) {
 		}
 		start = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
-	t.is("all, in order, and none of later", len(seen) == keys && sort.StringsAreSorted(seen))
+	t.is("the pages have all keys in order, and no newer ones", len(seen) == keys && sort.StringsAreSorted(seen))
 }
 
 func keysOnly(t *T) {
@@ -340,17 +340,17 @@ func deletes(t *T) {
 	before := t.get(t.key("a")).Header.Revision
 	none, err := t.cli.Delete(t.ctx, t.key("none"))
 	t.must(err)
-	t.equal("deleted of none, revision", []int64{none.Deleted, none.Header.Revision}, []int64{0, before})
+	t.equal("count and revision after deleting nothing", []int64{none.Deleted, none.Header.Revision}, []int64{0, before})
 	one, err := t.cli.Delete(t.ctx, t.key("a"), clientv3.WithPrevKV())
 	t.must(err)
-	t.equal("deleted of one, revision", []int64{one.Deleted, one.Header.Revision}, []int64{1, before + 1})
+	t.equal("count and revision after deleting one key", []int64{one.Deleted, one.Header.Revision}, []int64{1, before + 1})
 	t.equal("pair before", valuesOf(one.PrevKvs), "9")
 	some, err := t.cli.Delete(t.ctx, t.key("b"), clientv3.WithRange(t.key("d")), clientv3.WithPrevKV())
 	t.must(err)
-	t.equal("deleted of a range", words(some.Deleted, keysOf(some.PrevKvs)), "2 b c")
+	t.equal("deleting a range", words(some.Deleted, keysOf(some.PrevKvs)), "2 b c")
 	rest, err := t.cli.Delete(t.ctx, t.key(""), clientv3.WithPrefix())
 	t.must(err)
-	t.equal("deleted of the rest", rest.Deleted, 2)
+	t.equal("deleting the rest", rest.Deleted, 2)
 	t.is("pairs only when asked for", len(rest.PrevKvs) == 0)
 	t.equal("left", t.get(t.key(""), clientv3.WithPrefix()).Count, 0)
 	t.equal("the old revision still has all", t.get(t.key(""), clientv3.WithPrefix(), clientv3.WithRev(before)).Count, 5)
@@ -399,7 +399,7 @@ func deadlines(t *T) {
 	ctx, cancel = context.WithTimeout(t.ctx, time.Nanosecond)
 	defer cancel()
 	_, err = t.cli.Put(ctx, t.key("a"), "never")
-	t.refused("too late before", err, context.DeadlineExceeded)
+	t.refused("a deadline that has already passed", err, context.DeadlineExceeded)
 	t.equal("written", t.get(t.key("a")).Count, 0)
 }
 

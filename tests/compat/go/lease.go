@@ -47,12 +47,12 @@ func leaseGrant(t *T) {
 	t.must(err)
 	t.is("a positive ID", granted.ID > 0)
 	t.equal("TTL", granted.TTL, 600)
-	t.equal("revision: a lease is no write", granted.ResponseHeader.Revision, before)
+	t.equal("a grant creates no revision", granted.ResponseHeader.Revision, before)
 	short, err := t.cli.Grant(t.ctx, 1)
 	t.must(err)
-	t.equal("TTL, raised to the least", short.TTL, 2)
+	t.equal("a short TTL is raised to the minimum", short.TTL, 2)
 	_, err = t.cli.Grant(t.ctx, 9_000_000_001)
-	t.refused("above the most", err, rpctypes.ErrLeaseTTLTooLarge)
+	t.refused("a TTL above the maximum", err, rpctypes.ErrLeaseTTLTooLarge)
 	t.revoke(granted.ID)
 }
 
@@ -68,7 +68,7 @@ func leaseTimeToLive(t *T) {
 	t.must(err)
 	t.equal("keys, not asked for", len(without.Keys), 0)
 	gone := t.timeToLive(4711)
-	t.equal("of an unknown one", []int64{gone.TTL, gone.GrantedTTL}, []int64{-1, 0})
+	t.equal("TTL of an unknown lease", []int64{gone.TTL, gone.GrantedTTL}, []int64{-1, 0})
 	t.revoke(id)
 }
 
@@ -99,8 +99,8 @@ func leaseRevoke(t *T) {
 	last := t.put(t.key("d"), "1")
 	t.equal("revision", t.revoke(id), last+1)
 	t.equal("left", keysOf(t.get(t.key(""), clientv3.WithPrefix()).Kvs), "d")
-	t.equal("puts", t.told(events, 4), "PUT b=1, PUT a=1, PUT c=1, PUT d=1")
-	t.equal("deletions, in one, in order", t.told(events, 3), "DELETE a=, DELETE b=, DELETE c=")
+	t.equal("puts", t.nextEvents(events, 4), "PUT b=1, PUT a=1, PUT c=1, PUT d=1")
+	t.equal("the lease's keys are deleted in order", t.nextEvents(events, 3), "DELETE a=, DELETE b=, DELETE c=")
 	_, err := t.cli.Revoke(t.ctx, id)
 	t.refused("again", err, rpctypes.ErrLeaseNotFound)
 	bare := t.grant(600)
@@ -129,13 +129,13 @@ func leaseExpiry(t *T) {
 	start := time.Now()
 	id := t.grant(2)
 	revision := t.put(t.key("a"), "1", clientv3.WithLease(id))
-	t.equal("events", t.told(events, 2), "PUT a=1, DELETE a=")
+	t.equal("events", t.nextEvents(events, 2), "PUT a=1, DELETE a=")
 	after := time.Since(start)
 	t.is(fmt.Sprintf("it lives for its time and not much longer: %v", after), after >= 2*time.Second && after < 8*time.Second)
 	t.equal("revision", t.get(t.key("a")).Header.Revision, revision+1)
 	t.equal("time to live", t.timeToLive(id).TTL, -1)
 	_, err := t.cli.Put(t.ctx, t.key("b"), "1", clientv3.WithLease(id))
-	t.refused("put with it", err, rpctypes.ErrLeaseNotFound)
+	t.refused("put with an expired lease", err, rpctypes.ErrLeaseNotFound)
 }
 
 func leaseKeepAlive(t *T) {
@@ -146,7 +146,7 @@ func leaseKeepAlive(t *T) {
 	defer cancel()
 	answers, err := t.cli.KeepAlive(ctx, kept)
 	t.must(err)
-	for range 6 { // a third of the time to live apart
+	for range 6 { // the client renews three times per TTL
 		answer := receive(t, "answer", answers)
 		t.equal("ID and TTL", []int64{int64(answer.ID), answer.TTL}, []int64{int64(kept), 2})
 	}
@@ -164,7 +164,7 @@ func leaseKeepAliveOnce(t *T) {
 	t.equal("ID and TTL", []int64{int64(answer.ID), answer.TTL}, []int64{int64(id), 600})
 	t.revoke(id)
 	_, err = t.cli.KeepAliveOnce(t.ctx, id)
-	t.refused("of one that is gone", err, rpctypes.ErrLeaseNotFound)
+	t.refused("renewing a revoked lease", err, rpctypes.ErrLeaseNotFound)
 }
 
 func leaseKeepAliveMany(t *T) {

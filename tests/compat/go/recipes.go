@@ -45,7 +45,7 @@ func session(t *T) {
 	t.put(t.key("a"), "1", clientv3.WithLease(s.Lease()))
 	t.is("its lease is alive", t.timeToLive(s.Lease()).TTL > 0)
 	start := time.Now()
-	t.eventually("more than its time has passed", func() bool { return time.Since(start) > 3*time.Second })
+	t.eventually("the TTL has passed", func() bool { return time.Since(start) > 3*time.Second })
 	t.equal("the key of a session that is kept", t.get(t.key("a")).Count, 1)
 	t.must(s.Close())
 	closed(t, "done", s.Done())
@@ -60,7 +60,7 @@ func sessionOrphaned(t *T) {
 	s.Orphan()
 	closed(t, "done", s.Done())
 	t.equal("the key at once", t.get(t.key("a")).Count, 1)
-	t.eventually("the key goes with the lease", func() bool { return t.get(t.key("a")).Count == 0 })
+	t.eventually("the key expires with the lease", func() bool { return t.get(t.key("a")).Count == 0 })
 }
 
 func mutexContended(t *T) {
@@ -76,7 +76,7 @@ func mutexContended(t *T) {
 			t.equal("holders", atomic.AddInt64(&holders, 1), 1)
 			counter++ // the lock is what guards it
 			owned := t.commit(t.cli.Txn(t.ctx).If(mutex.IsOwner()).Then(clientv3.OpPut(t.key("counter"), fmt.Sprint(counter))))
-			t.is("the key says so too", owned.Succeeded)
+			t.is("the store confirms the owner", owned.Succeeded)
 			atomic.AddInt64(&holders, -1)
 			t.must(mutex.Unlock(t.ctx))
 		}
@@ -103,7 +103,7 @@ func mutexGivenUp(t *T) {
 	ctx, cancel := context.WithTimeout(t.ctx, 300*time.Millisecond)
 	defer cancel()
 	t.refused("in vain", second.Lock(ctx), context.DeadlineExceeded)
-	t.equal("who waits or holds", t.get(t.key("lock"), clientv3.WithPrefix()).Count, 1)
+	t.equal("keys in the lock's queue", t.get(t.key("lock"), clientv3.WithPrefix()).Count, 1)
 	t.must(first.Unlock(t.ctx))
 }
 
@@ -120,8 +120,8 @@ func election(t *T) {
 	first := concurrency.NewElection(t.session(), t.key("e"))
 	second := concurrency.NewElection(t.session(), t.key("e"))
 	_, err := first.Leader(t.ctx)
-	t.refused("before there is one", err, concurrency.ErrElectionNoLeader)
-	t.refused("proclaimed by nobody", first.Proclaim(t.ctx, "x"), concurrency.ErrElectionNotLeader)
+	t.refused("before a leader is elected", err, concurrency.ErrElectionNoLeader)
+	t.refused("proclaiming without being the leader", first.Proclaim(t.ctx, "x"), concurrency.ErrElectionNotLeader)
 	t.must(first.Campaign(t.ctx, "one"))
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
@@ -273,7 +273,7 @@ func doubleBarrier(t *T) {
 		b := recipe.NewDoubleBarrier(s, t.key("b"), 3)
 		atomic.AddInt64(&inside, 1)
 		t.must(b.Enter())
-		t.equal("who has come when one may enter", atomic.LoadInt64(&inside), 3)
+		t.equal("clients that have arrived when the barrier opens", atomic.LoadInt64(&inside), 3)
 		t.must(b.Leave())
 	})
 }
@@ -319,7 +319,7 @@ func rwMutex(t *T) {
 	t.must(one.RUnlock())
 	select {
 	case <-written:
-		t.fail("locked for writing while one reads")
+		t.fail("got the write lock while a reader holds the lock")
 	case <-time.After(200 * time.Millisecond):
 	}
 	t.must(two.RUnlock())

@@ -34,7 +34,7 @@ func tlsServerOnly(t *T) {
 	t.cli = cli
 	events := t.watch(t.key("a"))
 	t.put(t.key("a"), "2")
-	t.equal("event", t.told(events, 1), "PUT a=2")
+	t.equal("event", t.nextEvents(events, 1), "PUT a=2")
 
 	config.TLS.RootCAs = nil
 	t.is("an authority that is not trusted", t.reaches(config) != nil)

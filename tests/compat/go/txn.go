@@ -24,7 +24,7 @@ func (t *T) commit(txn clientv3.Txn) *clientv3.TxnResponse {
 	return response
 }
 
-// holds returns whether all compares are true now. A transaction without reads may use an old state.
+// holds returns whether all compares are true now. The gets make the transaction linearizable.
 func (t *T) holds(compares ...clientv3.Cmp) bool {
 	return t.commit(t.cli.Txn(t.ctx).If(compares...).Then(clientv3.OpGet(t.key("a"))).Else(clientv3.OpGet(t.key("a")))).Succeeded
 }
@@ -44,7 +44,7 @@ func txnBranches(t *T) {
 	t.equal("value", valuesOf(second.Responses[0].GetResponseRange().Kvs), "1")
 	t.equal("revision, nothing written", second.Header.Revision, first.Header.Revision)
 	empty := t.commit(t.cli.Txn(t.ctx))
-	t.is("nothing at all succeeds", empty.Succeeded && len(empty.Responses) == 0)
+	t.is("an empty transaction succeeds", empty.Succeeded && len(empty.Responses) == 0)
 }
 
 func txnCompares(t *T) {
@@ -79,7 +79,7 @@ func txnCompares(t *T) {
 		}
 	}
 	for _, zero := range []clientv3.Cmp{clientv3.Version(t.key("none")), clientv3.ModRevision(t.key("none"))} {
-		t.is("a missing key is all zero", t.holds(clientv3.Compare(zero, "=", 0)))
+		t.is("a missing key has version and revision 0", t.holds(clientv3.Compare(zero, "=", 0)))
 	}
 	nothing := clientv3.Compare(clientv3.Value(t.key("none")), "!=", "x")
 	t.is("a missing key has no value", !t.holds(nothing))
@@ -96,8 +96,8 @@ func txnRangeCompares(t *T) {
 	same := clientv3.Compare(clientv3.Value(t.key("")), "=", "same")
 	t.is("each has the value", t.holds(same.WithPrefix()))
 	t.put(t.key("2"), "other")
-	t.is("one has not", !t.holds(same.WithPrefix()))
-	t.is("the others have", t.holds(clientv3.Compare(clientv3.Value(t.key("0")), "=", "same").WithRange(t.key("2"))))
+	t.is("one key has another value", !t.holds(same.WithPrefix()))
+	t.is("the keys before it still have the value", t.holds(clientv3.Compare(clientv3.Value(t.key("0")), "=", "same").WithRange(t.key("2"))))
 	t.is("no key is there", t.holds(clientv3.Compare(clientv3.CreateRevision(t.key("none")), "=", 0).WithPrefix()))
 	t.is("some key is there", !t.holds(clientv3.Compare(clientv3.CreateRevision(t.key("")), "=", 0).WithPrefix()))
 }
@@ -110,10 +110,10 @@ func txnOneRevision(t *T) {
 	for _, kv := range t.get(t.key(""), clientv3.WithPrefix()).Kvs {
 		t.equal("mod revision of "+string(kv.Key), kv.ModRevision, before+1)
 	}
-	t.equal("events of it, in order", t.replay(before+1), "PUT a PUT b DELETE z")
+	t.equal("the transaction's events, in order", t.replay(before+1), "PUT a PUT b DELETE z")
 }
 
-// replay returns what a watch of this check's keys gets in one response from a revision on.
+// replay watches this check's keys from a revision, and returns the events of the first response.
 func (t *T) replay(revision int64) string {
 	text := ""
 	for _, event := range receive(t, "events", t.watch(t.key(""), clientv3.WithPrefix(), clientv3.WithRev(revision))).Events {
@@ -156,10 +156,10 @@ func txnNested(t *T) {
 		Then(clientv3.OpPut(t.key("a"), "2"), inner, clientv3.OpGet(t.key("c"))))
 	t.is("outer branch", response.Succeeded)
 	nested := response.Responses[1].GetResponseTxn()
-	t.is("inner branch by the state before", nested.Succeeded)
+	t.is("the inner comparison sees the state before the transaction", nested.Succeeded)
 	t.is("innermost branch too", !nested.Responses[1].GetResponseTxn().Succeeded)
-	t.equal("what it sees", valuesOf(response.Responses[2].GetResponseRange().Kvs), "then")
-	t.equal("what there is", valuesOf(t.get(t.key(""), clientv3.WithPrefix()).Kvs), "2 then deep")
+	t.equal("a read after the nested transaction", valuesOf(response.Responses[2].GetResponseRange().Kvs), "then")
+	t.equal("the stored values", valuesOf(t.get(t.key(""), clientv3.WithPrefix()).Kvs), "2 then deep")
 }
 
 func txnRefused(t *T) {
@@ -177,7 +177,7 @@ func txnRefused(t *T) {
 	for i := range 128 {
 		many = append(many, put(strconv.Itoa(i)))
 	}
-	t.equal("the most there may be", len(t.commit(t.cli.Txn(t.ctx).Then(many...)).Responses), 128)
+	t.equal("the maximum number of operations", len(t.commit(t.cli.Txn(t.ctx).Then(many...)).Responses), 128)
 	_, err = t.cli.Txn(t.ctx).Then(append(many, put("more"))...).Commit()
 	t.refused("one more", err, rpctypes.ErrTooManyOps)
 	_, err = t.cli.Txn(t.ctx).Then(clientv3.OpPut("", "v")).Commit()
@@ -188,7 +188,7 @@ func txnRefused(t *T) {
 	_, err = t.cli.Txn(t.ctx).Then(put("x"), clientv3.OpPut(t.key("y"), "v", clientv3.WithLease(4711))).Commit()
 	t.refused("an unknown lease", err, rpctypes.ErrLeaseNotFound)
 	t.equal("revision after it", t.get(t.key("x")).Header.Revision, revision)
-	t.equal("written by it", t.get(t.key("x")).Count, 0)
+	t.equal("keys written by the refused transaction", t.get(t.key("x")).Count, 0)
 }
 
 func txnReadOnly(t *T) {

@@ -43,12 +43,12 @@ func (t *T) watchBy(watcher clientv3.Watcher, key string, options ...clientv3.Op
 	ctx, cancel := context.WithCancel(t.ctx)
 	t.cleanup(cancel)
 	events := watcher.Watch(ctx, key, append(options, clientv3.WithCreatedNotify())...)
-	t.is("a watch begins with its creation", receive(t, "creation", events).Created)
+	t.is("the first response confirms the watch", receive(t, "creation", events).Created)
 	return events
 }
 
-// told returns the next count events of a watch as text.
-func (t *T) told(events clientv3.WatchChan, count int) string {
+// nextEvents returns the next count events of a watch as text.
+func (t *T) nextEvents(events clientv3.WatchChan, count int) string {
 	var words []string
 	for len(words) < count {
 		response := receive(t, fmt.Sprintf("event %d of %d", len(words)+1, count), events)
@@ -94,9 +94,9 @@ func watchRanges(t *T) {
 		t.put(t.key(key), key)
 	}
 	t.delete(t.key("b"), clientv3.WithRange(t.key("e")))
-	t.equal("prefix", t.told(prefix, 8), "PUT a=a, PUT b=b, PUT c=c, PUT d=d, PUT e=e, DELETE b=, DELETE c=, DELETE d=")
-	t.equal("between", t.told(between, 4), "PUT b=b, PUT c=c, DELETE b=, DELETE c=")
-	t.equal("onward", t.told(onward, 3), "PUT d=d, PUT e=e, DELETE d=")
+	t.equal("prefix", t.nextEvents(prefix, 8), "PUT a=a, PUT b=b, PUT c=c, PUT d=d, PUT e=e, DELETE b=, DELETE c=, DELETE d=")
+	t.equal("between", t.nextEvents(between, 4), "PUT b=b, PUT c=c, DELETE b=, DELETE c=")
+	t.equal("onward", t.nextEvents(onward, 3), "PUT d=d, PUT e=e, DELETE d=")
 }
 
 func watchFromThePast(t *T) {
@@ -104,11 +104,11 @@ func watchFromThePast(t *T) {
 	t.put(t.key("a"), "2")
 	third := t.delete(t.key("a"))
 	t.put(t.key("a"), "3")
-	t.equal("from the first", t.told(t.watch(t.key("a"), clientv3.WithRev(first)), 4), "PUT a=1, PUT a=2, DELETE a=, PUT a=3")
+	t.equal("from the first", t.nextEvents(t.watch(t.key("a"), clientv3.WithRev(first)), 4), "PUT a=1, PUT a=2, DELETE a=, PUT a=3")
 	later := t.watch(t.key("a"), clientv3.WithRev(third))
-	t.equal("from the third", t.told(later, 2), "DELETE a=, PUT a=3")
+	t.equal("from the third", t.nextEvents(later, 2), "DELETE a=, PUT a=3")
 	t.put(t.key("a"), "4")
-	t.equal("and on", t.told(later, 1), "PUT a=4")
+	t.equal("and on", t.nextEvents(later, 1), "PUT a=4")
 }
 
 func watchFromTheFuture(t *T) {
@@ -118,7 +118,7 @@ func watchFromTheFuture(t *T) {
 	t.put(t.key("a"), "3")
 	t.put(t.key("a"), "4")
 	t.put(t.key("a"), "5")
-	t.equal("events", t.told(events, 2), "PUT a=4, PUT a=5")
+	t.equal("events", t.nextEvents(events, 2), "PUT a=4, PUT a=5")
 }
 
 func watchCreated(t *T) {
@@ -132,7 +132,7 @@ func watchCreated(t *T) {
 }
 
 func watchProgressOnRequest(t *T) {
-	cli := t.another() // whose stream has this watch alone
+	cli := t.another() // so that the stream has no other watch
 	events := t.watchBy(cli, t.key("a"))
 	revision := t.put(t.key("other"), "1")
 	// A request is answered only if all watches are up to date, so it must be repeated.
@@ -183,8 +183,8 @@ func watchFilters(t *T) {
 	t.put(t.key("a"), "2")
 	t.delete(t.key("a"))
 	t.put(t.key("a"), "3")
-	t.equal("puts", t.told(puts, 3), "PUT a=1, PUT a=2, PUT a=3")
-	t.equal("deletions", t.told(deletions, 2), "DELETE a=, DELETE a=")
+	t.equal("puts", t.nextEvents(puts, 3), "PUT a=1, PUT a=2, PUT a=3")
+	t.equal("deletions", t.nextEvents(deletions, 2), "DELETE a=, DELETE a=")
 }
 
 func watchPrevKV(t *T) {
@@ -228,7 +228,7 @@ func watchFragments(t *T) {
 		}
 	}
 	t.delete(t.key(""), clientv3.WithPrefix())
-	t.equal("deletions in one", len(receive(t, "deletions", events).Events), 6)
+	t.equal("deletions in one response", len(receive(t, "deletions", events).Events), 6)
 }
 
 func watchTransactions(t *T) {
@@ -259,8 +259,8 @@ func watchCompacted(t *T) {
 	t.refused("from below", response.Err(), rpctypes.ErrCompacted)
 	t.equal("compact revision", response.CompactRevision, second)
 	closed(t, "the channel after it", events)
-	t.equal("from the compacted revision itself", t.told(t.watch(t.key("a"), clientv3.WithRev(second)), 2), "PUT a=2, PUT a=3")
-	t.equal("from above", t.told(t.watch(t.key("a"), clientv3.WithRev(third)), 1), "PUT a=3")
+	t.equal("from the compacted revision itself", t.nextEvents(t.watch(t.key("a"), clientv3.WithRev(second)), 2), "PUT a=2, PUT a=3")
+	t.equal("from above", t.nextEvents(t.watch(t.key("a"), clientv3.WithRev(third)), 1), "PUT a=3")
 }
 
 func watchRefused(t *T) {
@@ -281,7 +281,7 @@ func watchCancelled(t *T) {
 	cancel()
 	closed(t, "a cancelled watch", events)
 	t.put(t.key("a"), "1")
-	t.equal("the other goes on", t.told(other, 1), "PUT a=1")
+	t.equal("the other goes on", t.nextEvents(other, 1), "PUT a=1")
 
 	cli := t.another()
 	events = cli.Watch(t.ctx, t.key("a"), clientv3.WithCreatedNotify())
@@ -296,7 +296,7 @@ func watchRequireLeader(t *T) {
 	events := t.cli.Watch(ctx, t.key("a"), clientv3.WithCreatedNotify())
 	receive(t, "creation", events)
 	t.put(t.key("a"), "1")
-	t.equal("event", t.told(events, 1), "PUT a=1")
+	t.equal("event", t.nextEvents(events, 1), "PUT a=1")
 	_, err := t.cli.Get(ctx, t.key("a"))
 	t.must(err)
 }
@@ -318,9 +318,9 @@ func watchMany(t *T) {
 		}
 	})
 	for i, events := range channels {
-		t.equal("event", t.told(events, 1), fmt.Sprintf("PUT %d=%d", i, i))
+		t.equal("event", t.nextEvents(events, 1), fmt.Sprintf("PUT %d=%d", i, i))
 	}
-	t.equal("events of all", strings.Count(t.told(all, watches), "PUT"), watches)
+	t.equal("events of all", strings.Count(t.nextEvents(all, watches), "PUT"), watches)
 }
 
 func watchManyStreams(t *T) {
@@ -334,7 +334,7 @@ func watchManyStreams(t *T) {
 	}
 	t.put(t.key("a"), "1")
 	for _, events := range channels {
-		t.equal("event", t.told(events, 1), "PUT a=1")
+		t.equal("event", t.nextEvents(events, 1), "PUT a=1")
 	}
 }
 

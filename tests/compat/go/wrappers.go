@@ -123,7 +123,7 @@ func leasingReads(t *T) {
 	t.must(err)
 	third, err := kv.Get(t.ctx, t.key("a"))
 	t.must(err)
-	t.equal("after an own write", valuesOf(third.Kvs), "2")
+	t.equal("after the client's own write", valuesOf(third.Kvs), "2")
 	txn, err := kv.Txn(t.ctx).If(clientv3.Compare(clientv3.Value(t.key("a")), "=", "2")).
 		Then(clientv3.OpPut(t.key("b"), "3")).Commit()
 	t.must(err)
@@ -167,7 +167,7 @@ func mirrored(t *T) {
 	t.must(<-failures)
 	t.equal("keys", keys, 30)
 	t.put(t.key("later"), "1")
-	t.equal("update", t.told(syncer.SyncUpdates(t.ctx), 1), "PUT later=1")
+	t.equal("update", t.nextEvents(syncer.SyncUpdates(t.ctx), 1), "PUT later=1")
 }
 
 func namingEndpoints(t *T) {

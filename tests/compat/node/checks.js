@@ -165,10 +165,10 @@ check('kv/refused', async members => {
   const cli = client(members);
   const revision = await put(cli, key('a'), '1');
   await refused('no key', GRPCInvalidArgumentError, 'etcdserver: key is not provided', () => cli.put('').value('x'));
-  await refused('a revision to come', GRPCOutOfRangeError, 'etcdserver: mvcc: required revision is a future revision', () =>
+  await refused('a future revision', GRPCOutOfRangeError, 'etcdserver: mvcc: required revision is a future revision', () =>
     cli.get(key('a')).revision(revision + 1000).string(),
   );
-  await refused('a lease that is not there', EtcdLeaseInvalidError, 'etcdserver: requested lease not found is expired or revoked', () =>
+  await refused('an unknown lease', EtcdLeaseInvalidError, 'etcdserver: requested lease not found is expired or revoked', () =>
     cli.put(key('a')).value('').lease('4711'),
   );
   await refused('too large', GRPCInvalidArgumentError, 'etcdserver: request is too large', () =>
@@ -294,7 +294,7 @@ check('lease/kept-alive-and-lost', async members => {
   kept.on('keepaliveSucceeded', () => renewed++);
   await kept.put(key('kept')).value('1');
   await left.put(key('left')).value('1');
-  await eventually('the other runs out', async () => (await cli.get(key('left'))) === null);
+  await eventually('the other lease expires', async () => (await cli.get(key('left'))) === null);
   equal(await cli.get(key('kept')), '1');
   await eventually('renewals', () => renewed > 2);
   const lost = new Promise(resolve => kept.once('lost', resolve));

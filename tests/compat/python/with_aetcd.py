@@ -59,7 +59,7 @@ async def put_get_delete(members: Members) -> None:
         equal("before", await client.get(key), None)
         first = await client.put(key, b"1")
         second = await client.put(key, b"\x00\xff bytes", prev_kv=True)
-        equal("the pair before", second.prev_kv.value, b"1")
+        equal("the previous pair", second.prev_kv.value, b"1")
         got = await client.get(key)
         equal("value", got.value, b"\x00\xff bytes")
         equal("version", got.version, 2)
@@ -186,7 +186,7 @@ async def compacted(members: Members) -> None:
         await client.compact(second, physical=True)
         text = "etcdserver: mvcc: required revision has been compacted"
         await refused("twice", exceptions.ClientError, text, client.compact(second))
-        await refused("to come", exceptions.ClientError, FUTURE, client.compact(second + 1000))
+        await refused("a future revision", exceptions.ClientError, FUTURE, client.compact(second + 1000))
         try:
             await next_events(await client.watch(key_of("a"), start_revision=first), 1)
         except exceptions.RevisionCompactedError as error:
@@ -322,9 +322,9 @@ async def lease_runs_out(members: Members) -> None:
             holds("kept alive", (await kept.refresh()).TTL == 3)
             return await client.get(key_of("left")) is None
 
-        await eventually_async("the other runs out", is_gone)
+        await eventually_async("the other lease expires", is_gone)
         equal("next_events", await next_events(watch, 1), ["DELETE left="])
-        holds("the kept one's key", await client.get(key_of("kept")))
+        holds("the key of the renewed lease", await client.get(key_of("kept")))
         await watch.cancel()
         await kept.revoke()
 
@@ -461,7 +461,7 @@ async def auth(members: Members) -> None:
             await refused("root's business", exceptions.ClientError, denied, ann.defragment())
             lease = await ann.lease(60)
             await ann.put(key_of("a2"), b"", lease=lease)
-            equal("a lease of one's own", (await lease.refresh()).TTL, 60)
+            equal("a lease with a chosen ID", (await lease.refresh()).TTL, 60)
             await lease.revoke()
         async with client_of(members) as nobody:
             await refused(

@@ -188,7 +188,7 @@ def kv_refused(members: Members) -> None:
     says("no key to get", 3, "etcdserver: key is not provided", lambda: client.get(""))
     future = revision_of(client) + 1000
     says(
-        "a revision to come",
+        "a future revision",
         11,
         "etcdserver: mvcc: required revision is a future revision",
         lambda: client.get(key_of(), revision=future),
@@ -218,7 +218,7 @@ def compacted(members: Members) -> None:
     equal("not compacted", client.get(key_of("a"), revision=second), [b"2"])
     says("twice", 11, text, lambda: post(client, "/kv/compaction", revision=second))
     future = "etcdserver: mvcc: required revision is a future revision"
-    says("to come", 11, future, lambda: post(client, "/kv/compaction", revision=second + 1000))
+    says("a future revision", 11, future, lambda: post(client, "/kv/compaction", revision=second + 1000))
 
 
 # Watches.
@@ -258,7 +258,7 @@ def watch_filters(members: Members) -> None:
     events = Events(client.watch(key_of("a"), start_revision=first, filters=["NOPUT"], prev_kv=True))
     event = events.next()
     equal("a deletion only", text_of(event), "DELETE a=")
-    equal("the pair before", event["prev_kv"]["value"], b64(b"2"))
+    equal("the previous pair", event["prev_kv"]["value"], b64(b"2"))
     events.cancel()
 
 
@@ -313,8 +313,8 @@ def lease_runs_out(members: Members) -> None:
         holds("kept alive", kept.refresh() == 3)
         return not client.get(key_of("left"))
 
-    eventually("the other runs out", is_gone)
-    equal("the kept one's key", client.get(key_of("kept")), [b"1"])
+    eventually("the other lease expires", is_gone)
+    equal("the key of the renewed lease", client.get(key_of("kept")), [b"1"])
     kept.revoke()
 
 
@@ -480,7 +480,7 @@ def auth(members: Members) -> None:
         holds("the new password", logged_in(members, "ann", "new").get(key_of("a")))
         post(root, "/auth/user/revoke", name="ann", role="writer")
         says("revoked", 7, denied, lambda: logged_in(members, "ann", "new").get(key_of("a")))
-    equal("all may again", anyone.get(key_of("a")), [b"1"])
+    equal("no login is needed any more", anyone.get(key_of("a")), [b"1"])
 
 
 @check("tls/server-and-client-certificates")

@@ -33,7 +33,7 @@ func main() {
 	name := filepath.Base(os.Args[0])
 	command, found := components[name]
 	if !found {
-		fmt.Fprintf(os.Stderr, "no component is called %q; link this binary under one's name\n", name)
+		fmt.Fprintf(os.Stderr, "unknown component %q; run this binary through a link with a component's name\n", name)
 		os.Exit(2)
 	}
 	os.Exit(cli.Run(command()))

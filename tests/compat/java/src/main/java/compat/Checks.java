@@ -160,7 +160,7 @@ public final class Checks {
                     .watch(key, option.withCreateNotify(true).build(), events);
             cleanup(events.watcher::close);
             WatchResponse first = events.notices.poll(30, TimeUnit.SECONDS);
-            is("a watch begins with its creation", first != null && first.isCreatedNotify());
+            is("the first response confirms the watch", first != null && first.isCreatedNotify());
             return events;
         }
 
@@ -213,7 +213,7 @@ public final class Checks {
         long first = put(kv, key("a"), "1");
         ByteSequence raw = ByteSequence.from(new byte[] {0, -1, 10});
         var before = got(kv.put(key("a"), raw, PutOption.builder().withPrevKV().build()));
-        equal("the pair before", before.getPrevKv().getValue(), "1");
+        equal("the previous pair", before.getPrevKv().getValue(), "1");
         KeyValue pair = got(kv.get(key("a"))).getKvs().get(0);
         is("bytes", pair.getValue().equals(raw));
         equal("version", pair.getVersion(), 2);
@@ -334,7 +334,7 @@ public final class Checks {
                 () -> kv.put(ByteSequence.EMPTY, bytes("x")));
         GetOption future = GetOption.builder().withRevision(revision + 1000).build();
         refused(
-                "a revision to come",
+                "a future revision",
                 OUT_OF_RANGE,
                 "etcdserver: mvcc: required revision is a future revision",
                 () -> kv.get(key("a"), future));
@@ -402,10 +402,10 @@ public final class Checks {
         put(kv, key("a"), "2");
         put(kv, key("a"), "3");
         equal("puts", puts.told(2), "PUT a=1, PUT a=2");
-        equal("the pair before", puts.next().getPrevKV().getValue(), "2");
+        equal("the previous pair", puts.next().getPrevKV().getValue(), "2");
         WatchEvent deletion = deletions.next();
         equal("deletions", toldBy(deletion), "DELETE a=");
-        equal("the pair before", deletion.getPrevKV().getValue(), "1");
+        equal("the previous pair", deletion.getPrevKV().getValue(), "1");
         is("no more", deletions.events.isEmpty());
     }
 
@@ -416,7 +416,7 @@ public final class Checks {
         // The members send progress notifications every second.
         eventually("progress", () -> {
             WatchResponse notice = events.notices.poll(30, TimeUnit.SECONDS);
-            is("a notice comes", notice != null);
+            is("a progress notification arrives", notice != null);
             return notice.isProgressNotify() && notice.getHeader().getRevision() >= revision;
         });
     }
@@ -508,8 +508,8 @@ public final class Checks {
         cleanup(leases.keepAlive(kept, renewals)::close);
         got(kv.put(key("kept"), bytes("1"), PutOption.builder().withLeaseId(kept).build()));
         got(kv.put(key("left"), bytes("1"), PutOption.builder().withLeaseId(left).build()));
-        eventually("the other runs out", () -> value(kv, key("left")).isEmpty());
-        equal("the kept one's key", value(kv, key("kept")), "1");
+        eventually("the other lease expires", () -> value(kv, key("left")).isEmpty());
+        equal("the key of the renewed lease", value(kv, key("kept")), "1");
         eventually("renewals", () -> renewals.count.get() > 2);
         got(leases.revoke(kept));
         is("it is told", !renewals.end.get(30, TimeUnit.SECONDS).isEmpty());
@@ -528,7 +528,7 @@ public final class Checks {
         is("its key", held.startsWith(key("l/")));
         equal("again", got(lock.lock(key("l"), mine)).getKey(), held);
         var waiting = second.getLockClient().lock(key("l"), other);
-        eventually("it stands in the queue", () -> got(first.getKVClient().get(key("l/"), prefix())).getCount() == 2);
+        eventually("it waits in the queue", () -> got(first.getKVClient().get(key("l/"), prefix())).getCount() == 2);
         is("it waits", !waiting.isDone());
         got(lock.unlock(held));
         ByteSequence next = got(waiting).getKey();
