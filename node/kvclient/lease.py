@@ -40,7 +40,7 @@ class LeaseCalls:
     async def grant(
         self, ttl_s: int, *, lease_id: int = 0, timeout_s: float | None = None
     ) -> rpc_pb2.LeaseGrantResponse:
-        """Create a lease.  With ``lease_id`` 0 the server chooses the ID.  It may raise a short ``ttl_s``."""
+        """Create a lease.  The server chooses the ID if ``lease_id`` is 0, and may extend a short TTL."""
         request = rpc_pb2.LeaseGrantRequest(TTL=ttl_s, ID=lease_id)
         response = await self._connections.unary(methods.LEASE_GRANT, request, timeout_s=timeout_s)
         if response.error:
@@ -80,7 +80,7 @@ class LeaseCalls:
     async def keep_alive(self, lease_id: int) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
         """Renew a lease after every third of its TTL, as long as the iteration continues.
 
-        If an endpoint fails, this tries others until the lease has certainly expired.  If the loop may end
+        If an endpoint fails, this tries others until the lease may have expired.  If the loop may end
         early, wrap the iterator in ``contextlib.aclosing``, so that the stream is closed too.
 
         Raises:
@@ -163,7 +163,7 @@ class _RenewalStream:
     async def renew(self, deadline_s: float) -> rpc_pb2.LeaseKeepAliveResponse:
         """Renew once, and retry until ``deadline_s`` on the loop's clock."""
         loop = asyncio.get_running_loop()
-        renewals = _TOKEN_RENEWALS
+        logins_left = _TOKEN_RENEWALS
         while True:
             try:
                 # Wait for at most half of the remaining time, so that there is time to try another member.
@@ -184,8 +184,8 @@ class _RenewalStream:
                     raise LeaseNotFoundError(_GONE_TEXT, code=StatusCode.NOT_FOUND, endpoint=self._endpoint)
                 return response
             await self._drop()
-            if renewals and await self._connections.tokens.renewed_after(failure, self._token):
-                renewals -= 1
+            if logins_left and await self._connections.tokens.renewed_after(failure, self._token):
+                logins_left -= 1
                 continue
             self._connections.avoid(self._endpoint)
             is_final = isinstance(

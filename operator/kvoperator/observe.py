@@ -43,7 +43,7 @@ _CHILDREN: Final[Mapping[ChildKind, tuple[ResourceType, Callable[[str], str]]]] 
 }
 
 
-_MOST_PODS: Final = 100
+_MAX_PODS: Final = 100
 """Far more than a cluster can have."""
 
 
@@ -64,7 +64,7 @@ async def observe_objects(
     stateful_set = live.get(ChildKind.STATEFUL_SET)
     workload = workload_from(stateful_set, uid) if stateful_set is not None else None
     # Don't look for a million pods because somebody has scaled the StatefulSet by mistake.
-    replicas = min(workload.replicas, _MOST_PODS) if workload is not None else 0
+    replicas = min(workload.replicas, _MAX_PODS) if workload is not None else 0
     # A pod uses the claim with the right name, even if the claim lacks the operator's labels.
     expected_claims = (names.claim_name(name, n) for n in range(max(replicas, names.MAX_MEMBERS)))
     claims += await _others(kube, CLAIMS, namespace, claims, expected_claims)

@@ -68,7 +68,7 @@ async def test_the_leader_raises_the_alarm_for_the_member_whose_data_differ(
 
 
 def diverge(directory: Path) -> None:
-    """Change a stopped member's state as if it had applied something else than the others."""
+    """Change a stopped member's state as if it had applied different entries than the others."""
     data = DataDirectory(directory, DiskEngines())
     data.check()
     opened = data.open()
@@ -134,7 +134,7 @@ async def test_with_initial_corrupt_check_a_member_with_different_data_does_not_
         assert await asyncio.to_thread(follower.wait_exit) == ExitCode.DAMAGED
         assert "differs from the other members' data" in follower.log_text
         await client.put("k", "served by the others")
-        # Started without the check, it stops no healthy member that makes it.
+        # Run the damaged member without the check. A healthy member must still pass its own check.
         follower.flags["initial-corrupt-check"] = "false"
         await asyncio.to_thread(follower.restart)
         healthy = next(member for member in trio if member is not follower)

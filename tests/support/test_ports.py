@@ -1,4 +1,4 @@
-"""The ports that tests give to what they start."""
+"""Reserving ports for the servers that tests start."""
 
 import os
 import subprocess

@@ -17,7 +17,7 @@ What is delayed:
 
 What is never delayed:
 
-- A member with a client that waits: one that proposed a write or asked for a read there, or has a watch.
+- Messages to a member whose clients wait for a write or a read, or have a watch.
 - A commit or a round that already takes longer than ``QUORUM_WAIT_S``.  One of the members asked may be slow
   or gone, so for the next ``QUORUM_PAUSE_S`` the leader asks all.
 
@@ -46,7 +46,7 @@ MAX_DELAYED_ENTRIES: Final = 8
 NOTICE_WAIT_S: Final = 0.002
 FOLLOWED_COUNT: Final = 8
 #: While notices are delayed and all older entries are committed, this many new ones may go to a quorum only.
-ALONE_ENTRIES: Final = 2
+MAX_QUORUM_ONLY_ENTRIES: Final = 2
 #: If a commit or a round of reads takes longer than QUORUM_WAIT_S, the leader asks all members for the next
 #: QUORUM_PAUSE_S.
 QUORUM_WAIT_S: Final = 0.004
@@ -105,7 +105,7 @@ class Pacer:
         delays = (
             is_followed
             and last_index <= self._commit_index
-            and self._last_index - last_index <= ALONE_ENTRIES
+            and self._last_index - last_index <= MAX_QUORUM_ONLY_ENTRIES
             and now_s >= self._ask_all_until_s
             and now_s - self._all_asked_s < QUORUM_CHOICE_S
         )
@@ -179,7 +179,7 @@ class Pacer:
 
 
 def spare_members(state: RaftState, *, of_entries: bool) -> list[MemberId]:
-    """Return the members that a quorum doesn't need.  It needs the voters that were sent the most entries.
+    """Return the members that a quorum doesn't need.  The voters that are furthest ahead form the quorum.
 
     With ``of_entries``, leaves out the members whose clients wait for the new entries.
     """

@@ -1,7 +1,7 @@
 """TLS between a transport and a protocol, without turns of the event loop or buffers of its own.
 
-It decrypts received data and passes it on at once, and it encrypts written data and gives it to the transport
-below, so that only that one's buffers and limits count.  uvloop's own TLS has more buffers: with it, an idle
+Received data is decrypted and passed on at once.  Written data is encrypted and goes straight to the
+transport below, which does all the buffering.  uvloop's own TLS has more buffers: with it, an idle
 connection takes 43 KiB instead of 12, and an echo of 100 bytes 4 % more CPU.
 """
 
@@ -45,7 +45,7 @@ class TlsStream:
             protocol: The protocol above.
             context: Certificates, and whom to trust.
             server_name: For a client, the server's name or address.  None means that this side is the server.
-            established: Is done once the handshake is, or gets its error.
+            established: Receives the result of the handshake.
         """
         self._protocol = protocol
         self._established = established

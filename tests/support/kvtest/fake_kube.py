@@ -320,7 +320,7 @@ class FakeKube:
 
 
 class Mixed:
-    """Calls of ``inner`` whose requests and answers let other tasks go first, now and then."""
+    """Wraps ``inner``, and sometimes lets other tasks run before a request or its answer."""
 
     def __init__(self, inner: object, random: random.Random) -> None:
         self._inner, self._random = inner, random

@@ -1,6 +1,6 @@
 """Test programs that use third-party client libraries: building them, and exchanging messages with them.
 
-A program lies with its lock file in a folder of ``tests/compat``. It is copied to a cache outside the
+A program and its lock file are in a folder of ``tests/compat``. It is copied to a cache outside the
 checkout (``COMPAT_DIR``, by default ``/var/tmp/kvcompat``) and built there once. The language's own package
 manager installs its libraries. ``python -m kvtest.foreign`` builds all programs that have changed.
 

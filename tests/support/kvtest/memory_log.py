@@ -9,7 +9,7 @@ __all__ = ["MemoryLogStorage"]
 
 
 class MemoryLogStorage:
-    """A ``LogStorage`` in memory, with the write methods that a shell needs.
+    """A ``LogStorage`` in memory, with the write methods that its driver needs.
 
     It simulates a disk: everything passed to ``save`` is durable.  A simulated crash keeps this object and
     discards the RawNode.

@@ -19,7 +19,7 @@ __all__ = ["FuzzPlan", "RaftFuzz"]
 
 @dataclass(frozen=True)
 class FuzzPlan:
-    """Size and roughness of a run."""
+    """The size of a run, and how often faults happen."""
 
     voters: int = 3
     steps: int = 4000

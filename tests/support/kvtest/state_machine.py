@@ -117,7 +117,7 @@ class StateMachine:
         return [result for _, result in self.feed(self.entry(*requests)).results]
 
     def do(self, request: Request) -> Message:
-        """Apply one command. Return its response or raises its error."""
+        """Apply one command. Return its response or raise its error."""
         (result,) = self.batch(request)
         return _unwrap(result)
 
@@ -127,7 +127,7 @@ class StateMachine:
         return self.raw(CommandKind.LEASE_REVOKE_MANY, payload)
 
     def raw(self, kind: int, payload: bytes) -> Message:
-        """Apply one command of any kind. Return its response or raises its error."""
+        """Apply one command of any kind. Return its response or raise its error."""
         data = encode_command(CommandKind(kind), 1, payload)
         ((_, result),) = self.feed(self._append(EntryKind.NORMAL, data)).results
         return _unwrap(result)
@@ -168,7 +168,7 @@ class StateMachine:
         return RevisionHash(self.applier.store, revision).finish()
 
     def dump(self) -> dict[bytes, bytes]:
-        """Everything that members store alike; of the seals, that is only the last one."""
+        """The records that must be equal on all members. Only the last seal is among them."""
         last = seal_key(self.revision)
         return {
             key: value

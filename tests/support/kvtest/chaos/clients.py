@@ -33,7 +33,7 @@ def _stored(value: str) -> str:
 
 
 def recorded(data: bytes) -> str:
-    """The value in the history for one that a client has read."""
+    """Convert a value that a client has read to its form in the history."""
     return data.rstrip(b".").decode()
 
 
@@ -229,7 +229,7 @@ class Load:
         self._tasks.append(asyncio.create_task(coroutine))
 
     def _client(self, *, is_pinned: bool = False) -> Client:
-        """Create a client. Every two clients start at another endpoint than the two before."""
+        """Create a client. Each pair of clients starts at the next endpoint."""
         self._clients_made += 1
         first = self._clients_made // 2 % len(self._endpoints)
         endpoints = [*self._endpoints[first:], *self._endpoints[:first]]
