@@ -105,7 +105,7 @@ async def test_waiters_get_the_lock_in_the_order_in_which_they_asked(served: Ser
     held = (await lock(served, b"n", 9)).key
     waiting = [await queue(served, b"n", lease_id) for lease_id in (3, 5, 1)]
     for call, expected in zip(waiting, (b"n/3", b"n/5", b"n/1"), strict=True):
-        assert not any(each.done() for each in waiting if each is call)
+        assert not call.done()
         await unlock(served, held)
         held = await key_of(call)
         assert held == expected
@@ -355,8 +355,8 @@ async def test_waiting_survives_a_state_replaced_by_a_snapshot() -> None:
     assert len(member.hub) == 0
 
 
-async def test_who_asks_right_after_a_snapshot_has_replaced_the_state_waits_too() -> None:
-    """The watch of those who waited before has not caught up yet, so it does not know the new key."""
+async def test_a_call_right_after_a_snapshot_has_replaced_the_state_waits_too() -> None:
+    """The earlier waiters' watch has not caught up yet, so it does not know the new key."""
     member = LocalMember()
     contenders = Contenders(member)
     put(member, b"n/1")
@@ -379,7 +379,7 @@ async def test_who_asks_right_after_a_snapshot_has_replaced_the_state_waits_too(
 async def test_a_long_queue_is_read_in_several_turns_while_it_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The name may be the beginning of all keys: reading 150,000 at once took 1.6 s."""
+    """The name may be a prefix of all keys: reading 150,000 at once took 1.6 s."""
     monkeypatch.setattr(contenders_module, "SLICE_KEYS", 5)
     member = LocalMember()
     contenders = Contenders(member)

@@ -132,7 +132,7 @@ async def test_the_space_of_compacted_large_values_is_freed_although_somebody_re
     async with Client(member.client_url) as client:
         for number in range(100):
             await client.put("large", bytes([number]) * 1_000_000)
-        # A watch reads old revisions, and never to the end of what it could read.
+        # A watch begins to read old revisions, and is closed before it has read them all.
         async with client.watch("large", start_revision=2) as events:
             await anext(aiter(events))
         await eventually(lambda: retired_bytes() > 20_000_000, what="the log has deleted its oldest files")

@@ -142,7 +142,7 @@ async def test_a_broken_stream_leaves_no_file(tmp_path: Path, chunks: list[bytes
 
 
 def test_of_two_agents_with_one_target_only_the_second_finishes(tmp_path: Path) -> None:
-    """If somebody deletes the pod of a Job, Kubernetes starts the next one while the first still ends."""
+    """If somebody deletes the pod of a Job, Kubernetes starts the next one before the first has ended."""
     place = FilePlace(tmp_path / "s")
     first = place.upload()
     first.write(b"first" * 1000)
@@ -157,7 +157,7 @@ def test_of_two_agents_with_one_target_only_the_second_finishes(tmp_path: Path) 
 
 
 def test_other_users_can_read_a_snapshot_unless_the_umask_forbids_it(tmp_path: Path) -> None:
-    """A restored cluster may run with another user ID than the one whose snapshot it is."""
+    """A restored cluster may run with a different user ID than the original cluster."""
     upload = FilePlace(tmp_path / "s").upload()
     upload.finish("1" * 64)
     expected = tmp_path / "expected"

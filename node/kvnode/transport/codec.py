@@ -2,7 +2,7 @@
 
 A message is ``tag u8 | from u64 | to u64 | term u64`` and then the fields of its type, all
 big-endian.  Entries follow one another as ``term u64 | kind u8 | length u32 | data``; their
-indexes count up from ``prev_index + 1``.  A notice has a tag of its own.
+indexes count up from ``prev_index + 1``.  An append that only announces a commit index has its own tag.
 """
 
 import struct

@@ -458,10 +458,10 @@ async def auth(members: Members) -> None:
             await refused("get elsewhere", exceptions.ClientError, denied, ann.get_prefix(key_of()))
             elsewhere = ann.replace(key_of("c"), b"1", b"2")
             await refused("a transaction elsewhere", exceptions.ClientError, denied, elsewhere)
-            await refused("root's business", exceptions.ClientError, denied, ann.defragment())
+            await refused("only root may defragment", exceptions.ClientError, denied, ann.defragment())
             lease = await ann.lease(60)
             await ann.put(key_of("a2"), b"", lease=lease)
-            equal("a lease with a chosen ID", (await lease.refresh()).TTL, 60)
+            equal("the user's own lease", (await lease.refresh()).TTL, 60)
             await lease.revoke()
         async with client_of(members) as nobody:
             await refused(

@@ -96,7 +96,7 @@ def _requests(member: MemberPort) -> Iterator[Family]:
     )
 
 
-#: etcd's names of commands that are not made of the same words as the kind.
+#: Commands that have a different name in etcd.
 _OPS = {
     CommandKind.COMPACT: "Compaction",
     CommandKind.MEMBER_ATTRIBUTES: "ClusterMemberAttrSet",
