@@ -79,13 +79,12 @@ def bind_peer_urls(urls: Iterable[str], *, reuse_port: bool = False) -> list[tup
 class _Inbound:
     """The state of one accepted connection."""
 
-    __slots__ = ("hello", "hello_timer", "snapshot", "snapshot_message", "tasks")
+    __slots__ = ("hello", "hello_timer", "snapshot", "tasks")
 
     def __init__(self) -> None:
         self.hello: Hello | None = None
         self.hello_timer: asyncio.TimerHandle | None = None
         self.snapshot: asyncio.Queue[bytes | None] | None = None
-        self.snapshot_message: InstallSnapshot | None = None
         self.tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -356,7 +355,7 @@ class PeerListener:
             if not isinstance(message, InstallSnapshot) or message.from_id != hello.from_id:
                 connection.abort()
                 return
-            inbound.snapshot, inbound.snapshot_message = asyncio.Queue(), message
+            inbound.snapshot = asyncio.Queue()
             self._spawn(inbound, self._receive(connection, inbound.snapshot, message))
         elif inbound.snapshot is not None and kind in (FrameType.SNAPSHOT_CHUNK, FrameType.SNAPSHOT_END):
             inbound.snapshot.put_nowait(body if kind is FrameType.SNAPSHOT_CHUNK else None)
