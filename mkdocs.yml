@@ -52,6 +52,7 @@ nav:
       - Custom resources: docs/reference/resources.md
       - Metrics: docs/reference/metrics.md
       - Audit log and JSON: docs/reference/audit-log-and-json.md
+      - Limits: docs/limits.md
       - Security: docs/security.md
       - Benchmarks: docs/benchmarks.md
   - Inside:
