@@ -170,6 +170,7 @@ class NodeConfig:
     )
     strict_reconfig_check: bool = flag("true", "Refuse membership changes that would lose the quorum.")
     pre_vote: bool = flag("true", "Start an election only if a majority would vote for this member.")
+    pace_messages: bool = flag("true", "As leader, save CPU by delaying messages that no client waits for.")
     corrupt_check_time_s: float = flag(
         "0s", "How often the leader compares the data of all members. 0 means never."
     )

@@ -93,6 +93,7 @@ class Consensus:
         #: Set when this member begins to stop: it refuses linearizable reads then, and soon also writes.
         self.is_stopping = False
 
+        self._paces_messages = config.pace_messages
         self._tick_s = config.heartbeat_interval_ms / 1000.0
         self._lease_extend_s = config.election_timeout_ms / 1000.0
         self._tick_due_s = 0.0
@@ -284,10 +285,10 @@ class Consensus:
         node = self.node
         self._requests.begin(self._loop.time())
         is_leader = node.is_leader
-        if is_leader:
-            node.pacer.begin_turn(time.monotonic())  # the loop's clock counts whole milliseconds
-        else:
+        if not is_leader:
             node.await_commits(on=len(self._state.hub) > 0)
+        elif self._paces_messages:
+            node.pacer.begin_turn(time.monotonic())  # the loop's clock counts whole milliseconds
         for _ in range(PASSES_PER_TURN):
             if not node.has_ready():
                 break
