@@ -8,9 +8,7 @@ on 127.0.0.1 and use a temporary directory, which is removed at the end.
 
 import asyncio
 import contextlib
-import os
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -22,8 +20,10 @@ from kvclient.errors import KvClientError
 from kvclient.txn import compare_version, op_put
 from kvclient.watch import Watcher
 from kvtest.processes import ClusterProcesses
+from kvtest.terminal import in_terminal
 from rich.console import Console
 from rich.markup import escape
+from rich.text import Text
 
 KVCTL = str(Path(sys.executable).with_name("kvctl"))
 #: The time limit of each wait. An idle machine needs less than a second.
@@ -48,15 +48,17 @@ def step(title: str) -> Iterator[None]:
 def kvctl(endpoints: str, *arguments: str, note: str = "") -> str:
     """Run kvctl, and print the command and its output."""
     console.print(f"  [cyan]$ kvctl {' '.join(arguments)}[/cyan]{note}")
-    command = [KVCTL, "--endpoints", endpoints, *arguments]
-    patience = f"{DEADLINE_S:.0f}s"
-    patient = os.environ | {"ETCDCTL_DIAL_TIMEOUT": patience, "ETCDCTL_COMMAND_TIMEOUT": patience}
-    result = subprocess.run(command, capture_output=True, text=True, env=patient, check=False)
-    if result.returncode:
-        raise DemoFailedError(f"kvctl {' '.join(arguments)}: {result.stderr.strip()}")
-    for line in result.stdout.rstrip().splitlines():
-        console.print(f"    {line}", markup=False)
-    return result.stdout
+    timeouts = [f"--{kind}-timeout={DEADLINE_S:.0f}s" for kind in ("dial", "command")]
+    command = [KVCTL, "--endpoints", endpoints, *timeouts, *arguments]
+    # In a pipe, kvctl would print its format for scripts, which has no headings.
+    with in_terminal(command, columns=console.width - 4) as terminal:
+        code = terminal.wait()
+    output = Text.from_ansi(terminal.text.replace("\r\n", "\n").rstrip())
+    if code:
+        raise DemoFailedError(f"kvctl {' '.join(arguments)}: {output}")
+    for line in output.split():
+        console.print("   ", line)
+    return output.plain
 
 
 def expect(condition: bool, what: str) -> None:
@@ -128,6 +130,7 @@ async def lose_the_leader(cluster: ClusterProcesses, endpoints: str) -> None:
         )
     await asyncio.to_thread(leader.start)
     await asyncio.to_thread(leader.wait_serving, DEADLINE_S)
+    console.print(f"  started {leader.name} again")
     kvctl(endpoints, "status")
 
 
@@ -156,7 +159,7 @@ def show(root: Path, cluster: ClusterProcesses, restored: ClusterProcesses) -> N
         kvctl(endpoints, "put", "hello", "world")
         for member in cluster:
             printed = kvctl(member.client_url, "get", "hello", note=f"  # from {member.name}")
-            expect(printed == "hello\nworld\n", f"{member.name} returns what was written")
+            expect(printed == "hello\nworld", f"{member.name} returns what was written")
     with step("4. Kill the leader while one client writes and another watches"):
         asyncio.run(lose_the_leader(cluster, endpoints))
     backup = root / "backup.db"
@@ -175,7 +178,7 @@ def show(root: Path, cluster: ClusterProcesses, restored: ClusterProcesses) -> N
         )  # fmt: skip
         restored.start(DEADLINE_S)
         printed = kvctl(member.client_url, "get", "hello")
-        expect(printed == "hello\nworld\n", "the restored cluster has the key")
+        expect(printed == "hello\nworld", "the restored cluster has the key")
     with step("7. Stop all members; each exits with 0"):
         for member in cluster:
             expect(member.terminate(DEADLINE_S) == 0, f"{member.name} exits with 0")
@@ -216,5 +219,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    os.environ.setdefault("COLUMNS", "160")
     main()
