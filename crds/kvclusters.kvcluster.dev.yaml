@@ -411,8 +411,8 @@ spec:
                       type: object
                       required: [secretName]
                       description: >-
-                        Certificate that members show to each other, and the authority that signs it. Use another
-                        authority than for clients, or set hostName.
+                        Certificate that members show to each other, and the authority that signs it. Use separate
+                        authorities for members and clients, or set hostName.
                       properties:
                         secretName: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
                         hostName:

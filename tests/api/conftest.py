@@ -14,7 +14,7 @@ def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], uvloop.Loop]]:
     return {"uvloop": uvloop.new_event_loop}
 
 
-#: Their tests run with each transport. Those of all other files use no other kinds of calls.
+#: These files run with each transport. Together they cover every kind of call.
 BOTH_TRANSPORTS = ("kv_service", "lease_service", "maintenance_service", "range_stream", "watch_service")
 
 

@@ -195,7 +195,7 @@ async def test_a_cancelled_release_that_fails_logs_nothing(
     assert not caplog.records
 
 
-async def test_who_waits_for_the_loss_of_a_session_learns_that_it_was_closed(client: Client) -> None:
+async def test_closing_a_session_ends_the_wait_for_its_loss(client: Client) -> None:
     async with Session(client) as held:
         waiting = asyncio.create_task(held.lost())
         await asyncio.sleep(0)

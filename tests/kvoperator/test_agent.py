@@ -141,7 +141,7 @@ async def test_a_broken_stream_leaves_no_file(tmp_path: Path, chunks: list[bytes
     assert list(tmp_path.iterdir()) == []
 
 
-def test_of_two_agents_with_one_target_only_the_second_finishes(tmp_path: Path) -> None:
+def test_only_the_second_of_two_agents_with_one_target_finishes(tmp_path: Path) -> None:
     """If somebody deletes the pod of a Job, Kubernetes starts the next one before the first has ended."""
     place = FilePlace(tmp_path / "s")
     first = place.upload()

@@ -27,7 +27,7 @@ from kvnode.storage.values import LARGE_BYTES, VALUES
 from kvnode.storage.wal import WalEngine
 from kvtest.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine
 
-#: When the log deletes a segment, it moves up to a 32nd part of this.
+#: When the log deletes a segment, it may move live entries of up to 1/32 of this size.
 SEGMENT_BYTES = 64 << 10
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d", b"e" * 300])
 SIZES = st.sampled_from([0, 10, LARGE_BYTES - 1, LARGE_BYTES, 7000, 30_000])
@@ -61,9 +61,8 @@ class Member:
         shutil.rmtree(self.directory / "synced", ignore_errors=True)
         copy_database(self.directory / "state", self.directory / "synced")
         self.synced_links = self.links()
-        shutil.rmtree(
-            self.directory / "synced" / VALUES, ignore_errors=True
-        )  # else the log seems to use them
+        # With the copy's hard links, it would look as if the log still used these files.
+        shutil.rmtree(self.directory / "synced" / VALUES, ignore_errors=True)
 
     def links(self) -> set[str]:
         values = self.directory / "state" / VALUES
@@ -160,13 +159,13 @@ class Model(RuleBasedStateMachine):
         self.memory.feed(entry)
         self.member.feed(entry)
 
-    def put(self, key: bytes, size: int, *, is_unlike: bool = True) -> rpc.PutRequest:
-        start = b"%d " % next(self.numbers) if is_unlike else b""
+    def put(self, key: bytes, size: int, *, is_unique: bool = True) -> rpc.PutRequest:
+        start = b"%d " % next(self.numbers) if is_unique else b""
         return rpc.PutRequest(key=key, value=start.ljust(size, b"x")[:size])
 
-    @rule(key=KEYS, size=SIZES, is_unlike=st.booleans())
-    def put_one(self, key: bytes, size: int, is_unlike: bool) -> None:
-        self.feed(self.put(key, size, is_unlike=is_unlike))
+    @rule(key=KEYS, size=SIZES, is_unique=st.booleans())
+    def put_one(self, key: bytes, size: int, is_unique: bool) -> None:
+        self.feed(self.put(key, size, is_unique=is_unique))
 
     @rule(puts=st.lists(st.tuples(KEYS, SIZES), min_size=1, max_size=9))
     def put_several_in_one_entry(self, puts: list[tuple[bytes, int]]) -> None:
@@ -211,7 +210,7 @@ class Model(RuleBasedStateMachine):
 
     @rule(key=KEYS)
     def free_all_space(self, key: bytes) -> None:
-        """The log deletes all segments before the last one if that has the only entry to keep."""
+        """Keep only one entry, in the last segment, so that the log deletes all earlier segments."""
         self.feed(*(self.put(key, size) for size in (30_000, 30_000, 10)))
         self.feed(self.put(key, 10))
         self.compact()

@@ -13,7 +13,7 @@ __all__ = ["DiskEngines"]
 
 
 class DiskEngines:
-    """Creates and opens both; a ``data_dir.EngineFactory``.
+    """Creates and opens the log and the state.  Implements ``data_dir.EngineFactory``.
 
     Args:
         on_state_write: Gets the duration of each write of the state, in seconds.

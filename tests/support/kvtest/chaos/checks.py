@@ -146,7 +146,7 @@ def check_acknowledged(calls: Iterable[Call], reference: Reference) -> list[str]
 
 
 def check_at_most_once(calls: Iterable[Call], reference: Reference) -> list[str]:
-    """No value is written twice, after its client got a refusal, or without a client."""
+    """Each stored value was written once, by a call that was not refused."""
     counts = Counter(
         (change.key, change.value)
         for changes in reference.changes.values()
