@@ -98,8 +98,8 @@ def restore_snapshot(
     advertised = {url.strip() for url in initial_advertise_peer_urls.split(",") if url.strip()}
     if advertised != set(members[name]):
         raise ValueError(
-            f"--initial-cluster gives {name} {','.join(members[name])}, "
-            f"--initial-advertise-peer-urls {initial_advertise_peer_urls}"
+            f"--initial-cluster gives {name} the URLs {','.join(members[name])}, "
+            f"but --initial-advertise-peer-urls is {initial_advertise_peer_urls}"
         )
     try:
         result = restore(
@@ -130,7 +130,7 @@ def hash_of(path: Path, *, revision: int = 0, scratch: Path | None = None) -> Fi
         revision: The last revision to include; 0 for all.
         scratch: A directory for temporary copies.
     Raises:
-        SnapshotFileError: The data is damaged, ``path`` is neither of them, or it lacks the revision.
+        SnapshotFileError: ``path`` is damaged, lacks the revision, or is not a snapshot or data directory.
     """
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError

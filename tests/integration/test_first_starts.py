@@ -26,7 +26,7 @@ def test_a_member_killed_at_any_moment_of_its_first_start_starts_again(cluster: 
     for _ in range(5):
         for member in trio:
             member.start()
-        # A start takes about half a second, so this ends within one.
+        # A start takes about half a second, so the kill usually interrupts it.
         with contextlib.suppress(TimeoutError):
             trio[0].wait_exit(chance.uniform(0.1, 0.8))
         for member in trio:

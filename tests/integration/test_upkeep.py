@@ -1,7 +1,6 @@
 """Maintenance: compaction, defragmentation, quota and backups."""
 
 import asyncio
-import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +12,7 @@ from kvnode.mvcc.index_copy import decode_first
 from kvnode.pb import rpc_pb2
 from kvnode.storage.index_file import read_index
 from kvtest.commands import run_kvctl
-from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.processes import ClusterProcesses
 from kvtest.workload import check_kept, equal_hashes, eventually, writing
 
 #: A member with a small log, which opens a received state only once a file exists.
@@ -234,10 +233,6 @@ async def test_a_snapshot_under_writes_restores_into_a_cluster_of_three(
     await equal_hashes(new)
 
 
-def compacted_to(member: MemberProcess) -> int:
-    return max(map(int, re.findall(r"compacted the log up to index (\d+)", member.log_text)), default=0)
-
-
 async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
     cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -253,7 +248,7 @@ async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
 
         receiver.kill()
         # While the leader still counts the member as active, it keeps the log for it.
-        while min(compacted_to(member) for member in members[:2]) < 40:
+        while min(member.compacted_index for member in members[:2]) < 40:
             await write("before")
         receiver.start()
         await eventually(lambda: len(list(receiver.data_dir.glob("state-*"))) == 2, what="a snapshot arrives")

@@ -25,7 +25,7 @@ from kvnode.transport.listener import PeerListener, bind_peer_urls
 __all__ = ["Peers", "TcpNetwork", "ask_cluster"]
 
 #: How long a receiver may take to store a snapshot durably after its last chunk was sent.  It then reads the
-#: whole state, so it may take another second for every so many bytes.
+#: whole state, so it may take another second for every SNAPSHOT_BYTES_PER_S bytes.
 SNAPSHOT_DONE_TIMEOUT_S = 60.0
 SNAPSHOT_BYTES_PER_S = 10 << 20
 
@@ -278,8 +278,7 @@ async def ask_cluster(url: str, tls: TlsConfig | None, timeout_s: float) -> dict
         The JSON object of ``PeerHandler.describe_cluster``.
     Raises:
         RefusedError: The peer refused the connection.
-        OSError, TimeoutError: It can't be reached.
-        KvError: It can't answer yet.
+        OSError, TimeoutError: It can't be reached, or can't answer yet.
     """
     answer = _Answer(FrameType.RESPONSE)
     hello = Hello(purpose=Purpose.JOIN, cluster_id=0, from_id=0, to_id=0, peer_urls=())
