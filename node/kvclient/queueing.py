@@ -56,7 +56,7 @@ async def join(client: Client, name: str | bytes, lease_id: int, value: bytes) -
         )
     )
     try:
-        response = await asyncio.shield(joining)
+        await asyncio.wait([joining])  # cancelling this wait leaves the task running
     except asyncio.CancelledError:
         # The key may already be in the queue, and would hold up the others until the lease ends.
         with contextlib.suppress(KvClientError):
@@ -64,6 +64,7 @@ async def join(client: Client, name: str | bytes, lease_id: int, value: bytes) -
             if response.succeeded:
                 await _delete(client, key, response.header.revision)
         raise
+    response = joining.result()
     create_revision = response.header.revision
     if not response.succeeded:
         (mine,) = response.responses[0].response_range.kvs
@@ -100,7 +101,9 @@ async def leave(client: Client, place: Place) -> bool:
     deleting = asyncio.create_task(_delete(client, place.key, place.create_revision))
     _deleting.add(deleting)
     deleting.add_done_callback(_forget)
-    return await asyncio.shield(deleting)
+    # Not asyncio.shield: in Python 3.14 it logs the task's error if the caller was cancelled.
+    await asyncio.wait([deleting])
+    return deleting.result()
 
 
 async def first_in(client: Client, name: str | bytes) -> rpc_pb2.RangeResponse:
