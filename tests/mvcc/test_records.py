@@ -16,9 +16,15 @@ from kvnode.mvcc.records import (
 from kvnode.mvcc.revision import is_tombstone, key_of, pack, parse_key
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
+from kvnode.storage.errors import StorageCorruptError
 
 REVISIONS = st.integers(min_value=1, max_value=2**62)
 KEYS = st.binary(min_size=1, max_size=300)
+
+
+def test_a_record_that_cannot_be_parsed_counts_as_damage():
+    with pytest.raises(StorageCorruptError):
+        parse_record(encode_tombstone(b"key")[:-1])
 
 
 @given(KEYS, REVISIONS, REVISIONS, REVISIONS, st.binary(max_size=20_000), st.integers(-(2**63), 2**63 - 1))

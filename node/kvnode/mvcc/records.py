@@ -8,6 +8,8 @@ fields left out (proto3).
 import struct
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.errors import StorageCorruptError
 
@@ -114,7 +116,7 @@ def parse_record(record: bytes) -> KeyValue:
     """Parse a record.  One that can't be parsed is reported as damaged storage."""
     try:
         return KeyValue.FromString(record)
-    except ValueError as error:  # DecodeError
+    except DecodeError as error:
         raise StorageCorruptError("state database", f"a record can't be parsed: {error}") from error
 
 
