@@ -29,7 +29,7 @@ from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 from kvclient.watch import Watcher
 
-__all__ = ["Client", "Election", "Lock", "Watch"]
+__all__ = ["Client", "Election", "Lease", "Lock", "Watch"]
 
 T = TypeVar("T")
 
@@ -181,6 +181,13 @@ class Client(_Closing):
         """Watch all keys that begin with ``start``."""
         return self._watch(prefix(start), start_revision)
 
+    def lease(self, *, ttl_s: int = DEFAULT_TTL_S) -> "Lease":
+        """Return a lease that lasts for a ``with`` block.  Keys that are put with its ``id`` end with it.
+
+        If this process dies, the lease ends after ``ttl_s``.
+        """
+        return Lease(self._thread, self._client, ttl_s)
+
     def lock(self, name: str, *, ttl_s: int = DEFAULT_TTL_S) -> "Lock":
         """Return the lock ``name``, to be held in a ``with`` block.
 
@@ -254,6 +261,14 @@ class _InSession:
     def __exit__(self, *_: object) -> None:
         # Revoking the lease deletes the keys that depend on it.
         self._thread.run(self._session.__aexit__())
+
+
+class Lease(_InSession):
+    """A lease that is renewed during a ``with`` block, and revoked at its end."""
+
+    @property
+    def id(self) -> int:
+        return self._session.lease_id
 
 
 class Lock(_InSession):

@@ -110,6 +110,13 @@ def test_a_client_can_be_closed_before_its_watches(
     assert "asynchronous generator" not in caplog.text
 
 
+def test_a_key_with_a_lease_ends_with_the_block(kv: Client, space: str) -> None:
+    with kv.lease() as lease:
+        kv.put(space + "alive", "", lease_id=lease.id)
+        assert kv.get(space + "alive") is not None
+    assert kv.get(space + "alive") is None
+
+
 def test_only_one_thread_at_a_time_holds_a_lock(kv: Client, space: str) -> None:
     holders: list[int] = []
     most = 0
