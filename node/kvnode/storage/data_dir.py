@@ -380,6 +380,8 @@ def _lock(path: Path) -> int:
         path.mkdir(mode=0o700, exist_ok=True)
         sync_directory(path.parent)
         descriptor = os.open(path / _LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+    except FileExistsError as error:
+        raise DataDirectoryError(str(path), "can't be used: it is not a directory") from error
     except OSError as error:
         raise DataDirectoryError(str(path), f"can't be used: {error.strerror}") from error
     try:
