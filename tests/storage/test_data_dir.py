@@ -299,7 +299,7 @@ def test_damage_in_either_database_is_reported_and_nothing_stays_open(made: Path
 
 def test_a_path_that_is_a_file_is_an_error_with_its_reason(tmp_path: Path) -> None:
     (tmp_path / "data").write_bytes(b"")
-    with pytest.raises(DataDirectoryError, match="can't be used: File exists"):
+    with pytest.raises(DataDirectoryError, match="can't be used: it is not a directory"):
         lock(tmp_path / "data")
 
 
