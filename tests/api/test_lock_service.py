@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -460,3 +461,15 @@ async def test_keys_that_come_and_go_take_no_memory_while_the_owner_stays(
     delete(member, b"n/1")
     async with asyncio.timeout(60):
         assert await waiting is True
+
+
+@pytest.mark.parametrize("error", [RequestTimeoutError(), ZeroDivisionError("a bug")], ids=repr)
+async def test_a_failure_to_delete_the_key_of_a_waiter_is_logged(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Exception
+) -> None:
+    await grant(served, 1, 2)
+    await lock(served, b"n", 1)
+    waiting = await queue(served, b"n", 2)
+    monkeypatch.setattr(served.member, "propose", Mock(side_effect=error))
+    waiting.cancel()
+    await until(lambda: str(error) in caplog.text)

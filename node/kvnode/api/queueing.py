@@ -8,6 +8,7 @@ own member there.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, TypeVar, cast
 
@@ -33,6 +34,7 @@ from kvnode.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError, StatusCode
 from kvnode.storage.keyspace import prefix_end
 
@@ -45,6 +47,8 @@ ResultT = TypeVar("ResultT")
 
 #: TTL of the lease that is created if the request names none (etcd's number).
 LEASE_TTL_S = 60
+
+log = logging.getLogger(__name__)
 
 
 class Place:
@@ -99,7 +103,7 @@ class Queueing:
         everyone = RangeRequest(key=prefix, range_end=prefix_end(prefix) or b"\0", count_only=True)
         count = RequestOp(request_range=everyone)
         request = TxnRequest(compare=[is_created_at(key, 0)], success=[put, count], failure=[get, count])
-        taking = self._begin(self.txn(request, call))
+        taking = asyncio.create_task(self.txn(request, call))
         try:
             return Place(prefix, key, await asyncio.shield(taking))
         except asyncio.CancelledError:
@@ -175,23 +179,24 @@ class Queueing:
     async def _leave_when_taken(self, prefix: bytes, key: bytes, taking: asyncio.Task[TxnResponse]) -> None:
         try:
             place = Place(prefix, key, await taking)
-            # If the place is older than this call, keep it: its caller may own the lock.
-            if place.is_new:
-                await self.leave(place.key, place.create_revision, None)
         except RpcError:
-            # Nobody waits for this error.  The key will be deleted with its lease.
-            return
+            return  # if the key was written after all, it ends with its lease
+        # If the place is older than this call, keep it: its caller may own the lock.
+        if place.is_new:
+            self.give_up(place)
 
-    def _begin(self, step: Coroutine[object, object, ResultT]) -> asyncio.Task[ResultT]:
-        task = asyncio.get_running_loop().create_task(step)
+    def _begin(self, leaving: Coroutine[object, object, object]) -> None:
+        task = asyncio.create_task(leaving)
         self._remaining.add(task)
         task.add_done_callback(self._ended)
-        return task
 
     def _ended(self, task: asyncio.Task[object]) -> None:
         self._remaining.discard(task)
-        if not task.cancelled():
-            task.exception()  # asyncio would log it otherwise, although the caller has received it
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, RpcError):
+            log.warning("an abandoned lock or election key may stay until its lease ends: %s", error.message)
+        elif isinstance(error, Exception):
+            unexpected(error, "leaving a lock or an election")
 
 
 def is_created_at(key: bytes, create_revision: int) -> Compare:
