@@ -151,6 +151,34 @@ async def test_a_txn_of_many_ranges_begins_again_after_a_compaction_unless_it_na
     assert message == "etcdserver: mvcc: required revision has been compacted"
 
 
+@pytest.mark.parametrize("kind", [LongRange, LongTxn])
+async def test_a_range_and_frequent_compactions_do_not_starve_each_other(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, kind: type
+) -> None:
+    await fill(served)
+    store, turn = served.member.applier.store, long_ranges.LongRanges._turn
+
+    def compact_first(ranges: long_ranges.LongRanges) -> None:
+        if store.current_revision < 10 * KEYS:
+            propose(served, CommandKind.PUT, pb.PutRequest(key=b"k049"))
+            compact(served, store.current_revision)
+        turn(ranges)
+
+    monkeypatch.setattr(long_ranges.LongRanges, "_turn", compact_first)
+    if kind is LongRange:
+        answer = await served.client.kv("KV/Range", EVERYTHING)
+    else:
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=EVERYTHING)] * 2)
+        answer = (await served.client.kv("KV/Txn", request)).responses[1].response_range
+    assert len(answer.kvs) == KEYS
+    assert answer.kvs[-1].mod_revision == answer.header.revision == KEYS + 2 < store.compact_revision
+    store.hold("the next reader")
+    assert not store.holds
+    assert not store.compact_step(1000)
+    store.hold("the next reader")
+    assert store.holds
+
+
 async def test_a_compaction_fails_a_range_at_an_older_revision(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,6 +84,7 @@ class LongRanges:
         before_bytes = reading.range.held_bytes
         if reading.call.is_cancelled or self._is_over(reading):
             self._held_bytes -= before_bytes
+            self._member.applier.store.holds.pop(reading.range, None)
         else:
             self._held_bytes += reading.range.held_bytes - before_bytes
             if self._held_bytes > LIMIT_BYTES:
@@ -107,7 +108,7 @@ class LongRanges:
         # Get the store each time: a snapshot may have replaced the state.
         store = self._member.applier.store
         try:
-            if not reading.range.step(store):
+            if not _step(store, reading.range):
                 return False
             reading.check()
             header = self._gate.encoded_header(reading.range.header_revision)
@@ -115,7 +116,10 @@ class LongRanges:
         except CompactedError as error:
             if reading.range.is_outdated(store):
                 # The client has not asked for this revision, so read the current one.
-                self._readings.append(reading._replace(range=_begun(store, reading.request)))
+                again = _begun(store, reading.request)
+                # Otherwise frequent compactions would never let it finish.
+                store.hold(again)
+                self._readings.append(reading._replace(range=again))
             else:
                 self._fail(reading, error)
             return True
@@ -141,6 +145,17 @@ class LongRanges:
 
 def _begun(store: Store, request: RangeRequest | TxnRequest) -> LongRange | LongTxn:
     return LongTxn(store, request) if isinstance(request, TxnRequest) else LongRange(store, request)
+
+
+def _step(store: Store, reader: LongRange | LongTxn) -> bool:
+    """Read a slice.  Compactions that wait for the reader are hidden from it, but from nobody else."""
+    if reader not in store.holds:
+        return reader.step(store)
+    compact_revision, store.compact_revision = store.compact_revision, store.holds[reader]
+    try:
+        return reader.step(store)
+    finally:
+        store.compact_revision = compact_revision
 
 
 def _reply(call: UnaryCall, joined: asyncio.Future[bytes]) -> None:

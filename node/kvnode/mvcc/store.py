@@ -117,6 +117,9 @@ class Store:
         #: The compact revision whose deletions are done; lower than ``compact_revision`` while a compaction
         #: runs.
         self.compacted_revision = _meta(engine, COMPACTED_KEY, NEVER_COMPACTED)
+        #: Readers for which compactions wait, each with the compact revision at its start; see ``hold``.
+        self.holds: dict[object, int] = {}
+        self._has_compaction_waited = False
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._compact_cursor = self._compact_start = max(0, self.compacted_revision) << MAIN_SHIFT
         #: Bytes of all retained records, including their keys in the engine.
@@ -378,10 +381,18 @@ class Store:
         """Whether a compaction still has records to delete."""
         return self.compacted_revision < self.compact_revision
 
+    def hold(self, reader: object) -> None:
+        """Keep all records that are readable now, until ``reader`` removes itself from ``holds``.
+
+        Does nothing until a compaction that had to wait is done, or readers could delay it for ever.
+        """
+        if not self._has_compaction_waited:
+            self.holds[reader] = self.compact_revision
+
     def compact_step(self, limit: int) -> bool:
         """Check the next ``limit`` records and delete the unreadable ones.  Return whether more remain.
 
-        Does nothing while a batch is paused.
+        Does nothing while a batch is paused, or while a reader holds the records.
 
         The walk covers only the changes since the previous compaction, because only a newer change makes a
         version unreadable.  A record is deleted only after the newer record that makes it unreadable was
@@ -391,6 +402,9 @@ class Store:
         if self.compacted_revision >= target:
             return False
         if self.is_paused:
+            return True
+        if min(self.holds.values(), default=target) < target:
+            self._has_compaction_waited = True
             return True
         batch = self.engine.batch()
         index = self.index
@@ -428,6 +442,7 @@ class Store:
         self._compact_cursor = cursor
         if is_done:
             self.compacted_revision = target
+            self._has_compaction_waited = False
         return not is_done
 
     def _age(self) -> None:

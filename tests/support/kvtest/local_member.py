@@ -163,8 +163,8 @@ class LocalMember:
         for revision, changes in batch.changes:
             for _ in self.hub.notify(revision, changes):
                 pass
-        while self.applier.store.is_compacting:
-            self.applier.store.compact_step(1000)
+        while self.applier.store.compact_step(1000) and not self.applier.store.holds:
+            pass
         return batch.results[0][1]
 
     # Membership.
