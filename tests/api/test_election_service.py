@@ -23,6 +23,7 @@ from kvnode.pb.election_pb2 import (
     ResignRequest,
     ResignResponse,
 )
+from kvnode.turn import Turn
 from kvtest.served_member import ServedMember, until
 
 SERVICE = "/v3electionpb.Election/"
@@ -301,3 +302,22 @@ async def test_the_leader_among_many_keys_is_found_in_steps(
     found = await served.client.call(SERVICE + "Leader", LeaderRequest(), LeaderResponse)
     assert (found.kv.key, found.header.revision) == (b"/50", 51)
     assert steps >= 10
+
+
+async def test_many_observers_look_for_the_leader_in_several_turns(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await campaign(served, b"v")
+    served.member.holds_reads = True
+    observers = [Observer(served) for _ in range(20)]
+    await until(lambda: len(served.member._held) == len(observers))
+    # Each read uses up a turn.
+    is_over = Turn.is_over
+    monkeypatch.setattr(Turn, "is_over", lambda turn, *_: is_over(turn, 0.0))
+    operations = served.member.applier.store.operations
+    before = operations.ranges
+    served.member.release()
+    await asyncio.sleep(0)
+    assert operations.ranges == before + 1
+    monkeypatch.undo()
+    assert {(await observer.next())[1] for observer in observers} == {b"v"}
