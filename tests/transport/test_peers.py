@@ -281,6 +281,17 @@ async def test_invalid_data_closes_only_its_own_connection(pair: Pair) -> None:
     await until(lambda: two.messages == [heartbeat(1, 2)])
 
 
+def test_a_name_is_bound_to_all_of_its_addresses_that_this_machine_has(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    hosts = ("192.0.2.77", "127.0.0.1", "127.0.0.1", "127.0.0.2")
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0)) for host in hosts]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    (_, first), (_, second) = bind_peer_urls(["http://localhost:0"])
+    with first, second:
+        assert (first.getsockname()[0], second.getsockname()[0]) == hosts[2:]
+
+
 def test_a_busy_port_is_reported_with_its_url() -> None:
     bound = bind_peer_urls(["http://127.0.0.1:0"])
     url = f"http://127.0.0.1:{bound[0][1].getsockname()[1]}"

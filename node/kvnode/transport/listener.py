@@ -1,6 +1,7 @@
 """The accepting side of peer connections: checks the caller, then passes its frames to the member."""
 
 import asyncio
+import errno
 import logging
 import socket
 import ssl
@@ -38,7 +39,7 @@ log = logging.getLogger(__name__)
 
 
 def bind_peer_urls(urls: Iterable[str], *, reuse_port: bool = False) -> list[tuple[str, socket.socket]]:
-    """Bind a socket for each URL, so that a busy port is noticed before anything starts.
+    """Bind each address of each URL, so that a busy port is noticed before anything starts.
 
     With ``reuse_port``, other processes that set it as well may listen on the same ports.
 
@@ -46,34 +47,53 @@ def bind_peer_urls(urls: Iterable[str], *, reuse_port: bool = False) -> list[tup
         OSError: An address can't be bound; ``filename`` is the URL.
     """
     bound: list[tuple[str, socket.socket]] = []
-    try:
-        for url in urls:
-            parts = urlsplit(url)
-            if parts.scheme in ("unix", "unixs"):
-                sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-                address: str | tuple[str, int] = parts.netloc + parts.path
-                remove_stale_socket(parts.netloc + parts.path)
-            else:
-                # As bytes: for text, Python imports the codec for international names, which takes 4 ms.
-                host = parts.hostname.encode("ascii") if parts.hostname else None
-                family, _, _, _, address = socket.getaddrinfo(  # type: ignore[assignment]
-                    host, parts.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-                )[0]
-                sock = socket.socket(family, socket.SOCK_STREAM)
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                if reuse_port:
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            bound.append((url, sock))
-            try:
-                # Don't listen yet: until this member can answer, connections should be refused at once.
-                sock.bind(address)
-            except OSError as error:
-                raise OSError(error.errno, error.strerror, url) from error
-    except OSError:
-        for _, sock in bound:
-            sock.close()
-        raise
+    for url in urls:
+        try:
+            addresses = _addresses(url)
+            missing = 0
+            for family, address in addresses:
+                try:
+                    bound.append((url, _bind(family, address, reuse_port, len(addresses) > 1)))
+                except OSError as error:
+                    # "localhost" may stand for ::1 on a machine without IPv6.
+                    missing += 1
+                    if error.errno == errno.EADDRINUSE or missing == len(addresses):
+                        raise
+        except OSError as error:
+            for _, sock in bound:
+                sock.close()
+            raise OSError(error.errno, error.strerror, url) from error
     return bound
+
+
+def _addresses(url: str) -> list[tuple[int, Any]]:
+    parts = urlsplit(url)
+    if parts.scheme in ("unix", "unixs"):
+        return [(socket.AF_UNIX, parts.netloc + parts.path)]
+    # As bytes: for text, Python imports the codec for international names, which takes 4 ms.
+    host = parts.hostname.encode("ascii") if parts.hostname else None
+    found: list[Any] = socket.getaddrinfo(host, parts.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    return [(each[0], each[4]) for each in dict.fromkeys(found)]
+
+
+def _bind(family: int, address: Any, reuse_port: bool, has_others: bool) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        if family == socket.AF_UNIX:
+            remove_stale_socket(address)
+        else:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if reuse_port:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if family == socket.AF_INET6 and has_others:
+            # Otherwise [::] would claim the port of 0.0.0.0 too.
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        # Don't listen yet: until this member can answer, connections should be refused at once.
+        sock.bind(address)
+    except OSError:
+        sock.close()
+        raise
+    return sock
 
 
 class _Inbound:
