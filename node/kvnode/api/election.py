@@ -27,6 +27,7 @@ from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.pb.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from kvnode.status import StatusCode
 from kvnode.storage.keyspace import prefix_end
+from kvnode.turn import Turn
 
 __all__ = ["ElectionService"]
 
@@ -39,6 +40,7 @@ class ElectionService:
         self._streams = streams
         self._queueing = queueing
         self._catch_up = CatchUp(gate.member)
+        self._turn = Turn()
 
     def methods(self) -> Sequence[Method]:
         # Open to anybody, because each step checks the permissions that it needs.
@@ -117,6 +119,7 @@ class ElectionService:
             )
             with KeyChanges(self._gate.member, self._catch_up, spec) as changes:
                 for event in await changes.next():
+                    await self._turn.next()
                     return KeyValue.FromString(event.record), event.mod_revision
 
     async def _send_values(self, key: bytes, revision: int, call: StreamCall) -> None:
@@ -127,6 +130,8 @@ class ElectionService:
                 for event in events:
                     if event.is_deletion:
                         return
+                    # One event wakes all observers, and each copies the value.
+                    await self._turn.next()
                     answer = self._leader(KeyValue.FromString(event.record), event.mod_revision)
                     await call.write(answer.SerializeToString())
 
