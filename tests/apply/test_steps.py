@@ -12,6 +12,7 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvtest.state_machine import AsUser, Request, StateMachine
 
 KEYS = 20
+EACH = [b"k%02d" % number for number in range(KEYS)]
 EVERYTHING = rpc.RangeRequest(key=b"\0", range_end=b"\0")
 DELETE_ALL = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0", prev_kv=True)
 ALL_ARE_NEW = rpc.Compare(
@@ -27,6 +28,21 @@ LONG = {
             rpc.RequestOp(request_range=EVERYTHING),
             rpc.RequestOp(request_put=rpc.PutRequest(key=b"new")),
         ],
+    ),
+    "many short deletions": rpc.TxnRequest(
+        success=[{"request_delete_range": {"key": key, "range_end": key + b"x"}} for key in EACH]
+    ),
+    "many short comparisons": rpc.TxnRequest(
+        compare=[{"key": key, "range_end": key + b"x", "version": 1} for key in EACH]
+    ),
+    "many nested comparisons": rpc.TxnRequest(
+        success=[{"request_txn": {"compare": [{"key": key, "target": "VALUE"}]}} for key in EACH]
+    ),
+    "puts that keep values": rpc.TxnRequest(
+        success=[{"request_put": {"key": key, "ignore_value": True}} for key in EACH]
+    ),
+    "puts that return values": rpc.TxnRequest(
+        success=[{"request_put": {"key": key, "prev_kv": True}} for key in EACH]
     ),
     "the end of a lease": rpc.LeaseRevokeRequest(ID=7),
 }

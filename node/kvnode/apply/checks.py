@@ -126,12 +126,14 @@ def guarded_puts(request: TxnRequest, max_ops: int) -> list[PutRequest] | None:
     for compare in compares:
         if not compare.key or compare.range_end:
             return None
-    puts = []
+    puts: list[PutRequest] = []
     for op in success:
         if not op.HasField("request_put"):
             return None
         put = op.request_put
         check_put(put)
+        if put.ignore_value or (puts and put.prev_kv):
+            return None  # stored values may be large, so these need steps
         puts.append(put)
     if failure:
         if not failure[0].HasField("request_range"):

@@ -4,11 +4,11 @@ from typing import Final
 
 from kvnode.apply.long_range import is_long
 from kvnode.apply.ranges import stop_of
-from kvnode.apply.txn import STEP_KEYS, RangeReader, check_branch, choose_branch
+from kvnode.apply.txn import RangeReader, check_branch, choose_branch
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import length_prefixed, varint
 from kvnode.mvcc.store import Store
-from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
+from kvnode.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from kvnode.steps import Steps
 
 __all__ = ["LongTxn", "is_long_txn"]
@@ -24,10 +24,8 @@ def is_long_txn(store: Store, request: TxnRequest) -> bool:
     return (
         len(ranges) > SHORT_RANGES
         or any(_has_many_pairs(store, each) for each in ranges)
-        or any(
-            compare.range_end and store.index.count(compare.key, stop_of(compare.range_end)) > STEP_KEYS
-            for compare in request.compare
-        )
+        or any(compare.range_end for compare in request.compare)
+        or sum(compare.target == Compare.VALUE for compare in request.compare) > SHORT_PAIRS
     )
 
 

@@ -100,7 +100,9 @@ def choose_branch(store: Store, request: TxnRequest, revision: int = 0) -> Steps
         revision: the revision to compare at; 0 for the current one, which must not change between steps.
     """
     succeeded = True
-    for compare in request.compare:
+    for place, compare in enumerate(request.compare):
+        if place and (compare.range_end or compare.target == _VALUE):
+            yield None
         if compare.range_end:
             succeeded = yield from _all_hold(store, compare, revision)
         else:
@@ -111,6 +113,7 @@ def choose_branch(store: Store, request: TxnRequest, revision: int = 0) -> Steps
     for op in request.success if succeeded else request.failure:
         which = op.WhichOneof("request")
         if which == "request_txn":
+            yield None
             ops.append((yield from choose_branch(store, op.request_txn, revision)))
         elif which is not None:
             ops.append(getattr(op, which))
@@ -211,7 +214,9 @@ def execute_branch(
         response: an empty message.
     """
     response.succeeded = branch.succeeded
-    for op in branch.ops:
+    for place, op in enumerate(branch.ops):
+        if place and _needs_own_step(op):
+            yield None
         answer = response.responses.add()
         if isinstance(op, RangeRequest):
             for part in (yield from reader.read(op)):
@@ -233,13 +238,24 @@ def execute_branch(
 
 def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:
     """Run only the writes of a checked branch, for members where no client waits for the response."""
-    for op in branch.ops:
+    for place, op in enumerate(branch.ops):
+        if place and _needs_own_step(op):
+            yield None
         if isinstance(op, PutRequest):
             writer.put(op, None)
         elif isinstance(op, DeleteRangeRequest):
             yield from writer.delete_range(op, None)
         elif isinstance(op, Branch):
             yield from write_branch(op, writer)
+
+
+def _needs_own_step(op: Op) -> bool:
+    """Whether a write may take a millisecond or more, however small its request is."""
+    if isinstance(op, PutRequest):
+        return op.prev_kv or op.ignore_value
+    if isinstance(op, DeleteRangeRequest):
+        return op.prev_kv or bool(op.range_end)
+    return isinstance(op, Branch)
 
 
 def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
