@@ -323,3 +323,14 @@ async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
     found = await served.client.kv("KV/Range", pb.RangeRequest(key=b"large", range_end=b"largf"))
     assert [len(pair.value) for pair in found.kvs] == [2**20] * 5
     assert steps >= 5
+
+
+async def test_a_txn_may_read_all_data_once_but_not_many_times(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.apply.long_txn.MAX_RESPONSE_BYTES", 0)
+    await fill(served)
+    once = [pb.RequestOp(request_range=EVERYTHING)]
+    await served.client.kv("KV/Txn", pb.TxnRequest(success=once))
+    refusal = await served.client.refused("KV/Txn", pb.TxnRequest(success=once * 5))
+    assert refusal == (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: response is too large")

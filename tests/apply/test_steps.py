@@ -2,7 +2,8 @@
 
 import pytest
 from kvnode import steps
-from kvnode.apply import txn, writes
+from kvnode.apply import applier, txn, writes
+from kvnode.apply.errors import ResponseTooLargeError
 from kvnode.apply.long_range import LongRange
 from kvnode.apply.long_txn import LongTxn
 from kvnode.apply.reads import encode_slice, execute_range, execute_read_txn
@@ -147,3 +148,22 @@ def test_keys_are_sorted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     taken = list(steps.sort_in_steps(keys))
     assert len(taken) == 2 * 10
     assert steps.finish(steps.sort_in_steps(keys)) == sorted(keys)
+
+
+def test_the_responses_of_a_batch_are_limited_but_small_ones_always_fit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(applier, "BATCH_RESPONSE_BYTES", 150_000)
+    machine = StateMachine()
+    machine.put(b"large", bytes(100_000))
+    large, small = (
+        rpc.TxnRequest(success=[{"request_put": {"key": b"small"}}, {"request_range": {"key": key}}])
+        for key in (b"large", b"small")
+    )
+    for _ in range(2):
+        results = machine.feed(machine.entry(large, large, small)).results
+        assert [type(each) for _, each in results] == [
+            rpc.TxnResponse,
+            ResponseTooLargeError,
+            rpc.TxnResponse,
+        ]

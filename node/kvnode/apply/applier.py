@@ -126,6 +126,10 @@ LARGE_BATCH: Final = 10_000
 #: Commands are applied in steps of this many seconds, though the first one may take longer.  That is far more
 #: than a batch of small writes takes, so only a member that is behind pauses for them.
 STEP_S: Final = 0.02
+#: Responses stay in memory until their batch ends.  Once the ranges in a batch have returned the first number
+#: of bytes, those of each further transaction may return only the second.
+BATCH_RESPONSE_BYTES: Final = 2 * MAX_RESPONSE_BYTES
+MIN_RESPONSE_BYTES: Final = 32 * 1024
 #: Errors that no command causes: the disk or the machine failed, and the member must stop.
 _FATAL: Final = (StorageError, OSError, MemoryError)
 
@@ -263,6 +267,7 @@ class Applier:
         #: When the current step should end, and whether that time has passed.
         self._step_until_s = 0.0
         self._is_late = False
+        self._response_room_bytes = 0
         self.is_local = is_local
         self._member_id = member_id
         self._writer = KeyWriter(self.store, self.lessor)
@@ -330,6 +335,7 @@ class Applier:
         results: list[tuple[int, ApplyResult]] = []
         conf_changes: list[ConfChange] = []
         self._step_until_s, self._is_late = store.operations.clock() + STEP_S, False
+        self._response_room_bytes = BATCH_RESPONSE_BYTES
         index, term = self.applied_index, self.applied_term
         for entry in entries:
             if entry.index <= index:
@@ -555,8 +561,10 @@ class Applier:
             store.commit()
             return None
         response = TxnResponse()
-        reader = RangeReader(store, MAX_RESPONSE_BYTES)
+        room_bytes = min(max(self._response_room_bytes, MIN_RESPONSE_BYTES), MAX_RESPONSE_BYTES)
+        reader = RangeReader(store, room_bytes)
         yield from execute_branch(store, branch, reader, self._writer, response)
+        self._response_room_bytes -= room_bytes - reader.room_bytes
         operations.txns += operations.total - before > 1
         response.header.revision = store.commit()
         return response if reader.room_bytes >= 0 else ResponseTooLargeError()

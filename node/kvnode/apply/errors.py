@@ -23,6 +23,7 @@ __all__ = [
     "NoSpaceError",
     "NotEnoughVotersError",
     "PeerUrlExistsError",
+    "RangesTooLargeError",
     "ResponseTooLargeError",
     "TooManyLearnersError",
     "TooManyOpsError",
@@ -75,6 +76,13 @@ class ResponseTooLargeError(ApplyError):
 
     code = StatusCode.RESOURCE_EXHAUSTED
     text = "response is too large, although the txn was applied"
+
+
+class RangesTooLargeError(ApplyError):
+    """The ranges of a read-only txn return the same data many times."""
+
+    code = StatusCode.RESOURCE_EXHAUSTED
+    text = "response is too large"
 
 
 class DuplicateKeyError(ApplyError):

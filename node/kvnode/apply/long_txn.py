@@ -2,9 +2,10 @@
 
 from typing import Final
 
+from kvnode.apply.errors import RangesTooLargeError
 from kvnode.apply.long_range import is_long
 from kvnode.apply.ranges import stop_of
-from kvnode.apply.txn import RangeReader, check_branch, choose_branch
+from kvnode.apply.txn import MAX_RESPONSE_BYTES, RangeReader, check_branch, choose_branch
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import length_prefixed, varint
 from kvnode.mvcc.store import Store
@@ -46,7 +47,8 @@ class LongTxn:
     def __init__(self, store: Store, request: TxnRequest) -> None:
         self.header_revision = store.current_revision
         self._store = store
-        self._reader = RangeReader(store)
+        # Enough to read everything once.  Without a limit, 128 ranges could each return all data.
+        self._reader = RangeReader(store, store.retained_bytes + MAX_RESPONSE_BYTES)
         self._steps = self._read(request)
         self._succeeded = False
         #: The serialized header of each range's response.  Within a transaction it has only the revision.
@@ -70,6 +72,7 @@ class LongTxn:
         Raises:
             CompactedError: a revision has been compacted, or a snapshot has replaced the state.
             FutureRevisionError: a range's revision can't be read.
+            RangesTooLargeError: the response would be much larger than the store.
         """
         if self.is_outdated(store):
             raise CompactedError
@@ -102,6 +105,8 @@ class LongTxn:
             asked.CopyFrom(op)
             asked.revision = op.revision or revision
             response = [self._inner_header, *(yield from self._reader.read(asked))]
+            if self._reader.room_bytes < 0:
+                raise RangesTooLargeError
             # A range's response is in two messages, each after its tag and length.
             for tag in (b"\x0a", b"\x1a"):
                 response.insert(0, tag + varint(sum(map(len, response))))
