@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from grpc import aio
 from kvclient import KvClientError
 from kvclient.aio import Client
 from kvnode.apply.commands import CommandKind, encode_command
@@ -186,3 +187,20 @@ async def test_a_command_that_no_member_can_apply_is_skipped(cluster: MakeCluste
         assert (await client.lease.time_to_live(lease.ID)).TTL > 500
     await equal_hashes(trio)
     assert all(member.is_running for member in trio)
+
+
+@pytest.mark.parametrize("method", ["Put", "Txn"])
+async def test_many_puts_that_keep_a_large_value_do_not_pass_the_quota_together(
+    cluster: MakeCluster, method: str
+) -> None:
+    member = cluster(1, quota_backend_bytes="2000000")[0]
+    put = rpc_pb2.PutRequest(key=b"k", ignore_value=True)
+    request = put if method == "Put" else rpc_pb2.TxnRequest(success=[{"request_put": put}])
+    async with Client(member.client_url) as client:
+        await client.put("k", bytes(200_000))
+    async with aio.insecure_channel(member.client_url.removeprefix("http://")) as channel:
+        call = channel.unary_unary(f"/etcdserverpb.KV/{method}")
+        calls = [call(request.SerializeToString()) for _ in range(200)]
+        codes = [(await each.code()).name for each in calls]
+    assert set(codes) == {"OK", "RESOURCE_EXHAUSTED"}
+    assert codes.count("OK") < 20

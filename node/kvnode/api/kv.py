@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from google.protobuf.message import Message
 
+from kvnode.api.copying_writes import CopyingWrites, copies_in
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
 from kvnode.api.long_ranges import LongRanges
@@ -62,6 +64,7 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
+        self._copying = CopyingWrites()
         self._max_txn_ops = gate.member.config.max_txn_ops
 
     def methods(self) -> Sequence[Method]:
@@ -105,8 +108,9 @@ class KvService:
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
-        check_put(PutRequest.FromString(payload))
-        self._propose(CommandKind.PUT, payload, call)
+        request = PutRequest.FromString(payload)
+        check_put(request)
+        self._propose(CommandKind.PUT, payload, call, copies=1 if request.ignore_value else 0)
 
     def delete_range(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
@@ -123,7 +127,7 @@ class KvService:
             check_txn(request, self._max_txn_ops)
             check_comparisons(self._member.applier.store, request)
         if has_puts or not is_read_only(request):
-            self._propose(CommandKind.TXN, payload, call)
+            self._propose(CommandKind.TXN, payload, call, copies=0 if has_puts else copies_in(request))
             return
 
         def check() -> None:
@@ -161,6 +165,7 @@ class KvService:
         payload: bytes,
         call: UnaryCall,
         then: Callable[[Message], None] | None = None,
+        copies: int = 0,
     ) -> None:
         if len(payload) > self._max_request_bytes:
             raise RequestTooLargeError
@@ -174,7 +179,11 @@ class KvService:
             else:
                 self._reply(result, call)
 
-        self._member.consensus.propose(kind, payload, done, caller)
+        if copies:
+            propose = partial(self._member.consensus.propose, kind, payload, caller=caller)
+            self._copying.add(call, copies, len(payload), propose, done)
+        else:
+            self._member.consensus.propose(kind, payload, done, caller)
 
     def _read(self, call: UnaryCall, execute: Callable[[], bytes | None], is_serializable: bool) -> None:
         """Answer with the result of ``execute``.  If that is None, ``execute`` answers the call itself."""
