@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from unittest.mock import AsyncMock
 
 import pytest
 from google.protobuf.message import Message
@@ -334,3 +335,19 @@ async def test_a_txn_may_read_all_data_once_but_not_many_times(
     await served.client.kv("KV/Txn", pb.TxnRequest(success=once))
     refusal = await served.client.refused("KV/Txn", pb.TxnRequest(success=once * 5))
     assert refusal == (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: response is too large")
+
+
+async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    before = await served.client.kv("KV/Range", EVERYTHING)
+    monkeypatch.setattr("kvnode.turn.Turn.next", pause := AsyncMock())
+    delete = pb.RequestOp(request_delete_range={"key": b"k", "range_end": b"l", "prev_kv": True})
+    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}, {"request_txn": {"success": [delete]}}])
+    read, nested = (await served.client.kv("KV/Txn", request)).responses
+    deleted = nested.response_txn.responses[0].response_delete_range
+    assert read.response_range.kvs == deleted.prev_kvs == before.kvs
+    assert read.response_range.count == deleted.deleted == KEYS
+    assert nested.response_txn.HasField("header")
+    assert pause.await_count >= 2 * KEYS

@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from kvnode.api.copying_writes import CopyingWrites, copies_in
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
+from kvnode.api.large_responses import LargeResponses
 from kvnode.api.long_ranges import LongRanges
 from kvnode.api.port import Method, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.api.range_stream import RangeStreams
@@ -65,6 +66,7 @@ class KvService:
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
         self._copying = CopyingWrites()
+        self._large = LargeResponses()
         self._max_txn_ops = gate.member.config.max_txn_ops
 
     def methods(self) -> Sequence[Method]:
@@ -115,19 +117,22 @@ class KvService:
     def delete_range(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
         check_delete_range(DeleteRangeRequest.FromString(payload))
-        self._propose(CommandKind.DELETE_RANGE, payload, call)
+        self._propose(CommandKind.DELETE_RANGE, payload, call, partial(self._reply_with_pairs, call))
 
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
         self._gate.check_service(call)
         check_txn_size(payload, self._max_txn_ops)
         request = TxnRequest.FromString(payload)
-        has_puts = guarded_puts(request, self._max_txn_ops) is not None
-        if not has_puts:
-            check_txn(request, self._max_txn_ops)
-            check_comparisons(self._member.applier.store, request)
-        if has_puts or not is_read_only(request):
-            self._propose(CommandKind.TXN, payload, call, copies=0 if has_puts else copies_in(request))
+        if guarded_puts(request, self._max_txn_ops) is not None:
+            self._propose(CommandKind.TXN, payload, call)
+            return
+        check_txn(request, self._max_txn_ops)
+        check_comparisons(self._member.applier.store, request)
+        if not is_read_only(request):
+            self._propose(
+                CommandKind.TXN, payload, call, partial(self._reply_with_pairs, call), copies_in(request)
+            )
             return
 
         def check() -> None:
@@ -208,6 +213,10 @@ class KvService:
         # All responses have their header in the same field, so one type can stand for all.
         self._gate.fill(cast(PutResponse, response).header)
         call.reply(response.SerializeToString())
+
+    def _reply_with_pairs(self, call: UnaryCall, response: Message) -> None:
+        self._gate.fill(cast(PutResponse, response).header)
+        self._large.reply(response, call)
 
 
 def _is_serializable(request: TxnRequest) -> bool:

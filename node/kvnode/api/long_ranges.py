@@ -26,7 +26,7 @@ from kvnode.status import KvError
 if TYPE_CHECKING:
     from kvnode.api.gate import Gate
 
-__all__ = ["LongRanges"]
+__all__ = ["LongRanges", "reply_with_parts"]
 
 #: Long ranges that may wait; above this, new ones are refused.
 LIMIT_COUNT: Final = 10_000
@@ -129,11 +129,7 @@ class LongRanges:
         operations = store.operations
         operations.ranges += 1
         operations.range_s.observe(operations.clock() - reading.begun_s)
-        if reading.range.size_bytes < LARGE_BYTES:
-            reading.call.reply(b"".join(parts))
-        else:
-            joining = asyncio.get_running_loop().run_in_executor(None, b"".join, parts)
-            joining.add_done_callback(lambda joined: _reply(reading.call, joined))
+        reply_with_parts(reading.call, parts)
         return True
 
     def _fail(self, reading: _Reading, error: KvError) -> None:
@@ -156,6 +152,15 @@ def _step(store: Store, reader: LongRange | LongTxn) -> bool:
         return reader.step(store)
     finally:
         store.compact_revision = compact_revision
+
+
+def reply_with_parts(call: UnaryCall, parts: list[bytes]) -> None:
+    """Join the parts of an answer and send it."""
+    if sum(map(len, parts)) < LARGE_BYTES:
+        call.reply(b"".join(parts))
+    else:
+        joining = asyncio.get_running_loop().run_in_executor(None, b"".join, parts)
+        joining.add_done_callback(lambda joined: _reply(call, joined))
 
 
 def _reply(call: UnaryCall, joined: asyncio.Future[bytes]) -> None:

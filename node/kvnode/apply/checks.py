@@ -136,9 +136,10 @@ def guarded_puts(request: TxnRequest, max_ops: int) -> list[PutRequest] | None:
             return None  # stored values may be large, so these need steps
         puts.append(put)
     if failure:
-        if not failure[0].HasField("request_range"):
+        read = failure[0].request_range  # empty if the operation is of another kind
+        if not read.key or read.range_end:
             return None
-        check_range(failure[0].request_range)
+        check_range(read)
     if len(puts) > 1 and len({put.key for put in puts}) < len(puts):
         raise DuplicateKeyError
     return puts
