@@ -37,7 +37,7 @@ from kvnode.pb.rpc_pb2 import (
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError, StatusCode
 from kvnode.storage.keyspace import prefix_end
-from kvnode.turn import Turn
+from kvnode.turn import SHORT_TURN_S, Turn
 
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
@@ -80,7 +80,7 @@ class Queueing:
         self._leases = leases
         self.contenders = Contenders(gate.member)
         self._long_ranges = LongRanges(gate)
-        self._turn = Turn()
+        self._turn = Turn(SHORT_TURN_S)
         #: Tasks that may outlive their call; the event loop itself has only weak references to them.
         self._remaining: set[asyncio.Task[object]] = set()
 
@@ -164,8 +164,9 @@ class Queueing:
     async def _read(self, request: RangeRequest, call: Call) -> RangeResponse:
         check_range(request)
         await self._member.consensus.confirm_linearizable()
-        # One round confirms thousands of reads, and each may sort a thousand keys.
-        await self._turn.next()
+        if request.range_end:
+            # One round confirms thousands of reads, and each may sort a thousand keys.
+            await self._turn.next()
 
         def check() -> None:
             caller = self._gate.reader(call)
