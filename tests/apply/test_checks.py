@@ -1,5 +1,7 @@
 """Invalid requests are refused before they are proposed."""
 
+from unittest.mock import Mock
+
 import pytest
 from google.protobuf.message import DecodeError
 from kvnode.apply import errors
@@ -12,6 +14,7 @@ from kvnode.apply.checks import (
     is_read_only,
     txn_cost,
 )
+from kvnode.apply.permissions import Permissions
 from kvnode.mvcc.records import length_prefixed
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.status import StatusCode
@@ -238,3 +241,11 @@ def test_the_quota_is_checked_with_the_size_of_a_transaction(request_, cost):
 )
 def test_errors_have_etcds_code_and_message(error, code, message):
     assert (error().code, error().message) == (code, message)
+
+
+def test_the_keys_of_a_lease_are_checked_once_for_a_whole_transaction():
+    auth = Mock(**{"is_root.return_value": False})
+    puts = [{"request_put": {"key": b"%d" % number, "lease": 1 + number % 2}} for number in range(10)]
+    request = rpc.TxnRequest(success=puts, failure=[{"request_txn": {"success": puts}}])
+    Permissions(auth, Mock()).check_txn(Mock(), request)
+    assert (auth.check_write.call_count, auth.check_write_keys.call_count) == (20, 2)

@@ -5,7 +5,7 @@ branches and everything nested in them, although only one branch runs.  Otherwis
 the result of comparisons with keys that the caller may not read.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from kvnode.auth.caller import Caller
 from kvnode.auth.store import AuthStore
@@ -28,14 +28,14 @@ class Permissions:
         """Reading needs read permission on the whole range."""
         self._auth.check_read(caller, request.key, request.range_end)
 
-    def check_put(self, caller: Caller, request: PutRequest) -> None:
+    def check_put(self, caller: Caller, request: PutRequest, checked: Container[int] = ()) -> None:
         """Putting needs write permission, and read permission too if the previous pair is requested.
 
-        Attaching the key to a lease needs the permissions for revoking the lease.
+        Attaching the key to a lease needs the permissions for revoking the lease, unless it is ``checked``.
         """
         auth = self._auth
         auth.check_write(caller, request.key)
-        if request.lease:
+        if request.lease and request.lease not in checked:
             self.check_lease_write(caller, request.lease)
         if request.prev_kv:
             auth.check_read(caller, request.key)
@@ -49,22 +49,28 @@ class Permissions:
 
     def check_txn(self, caller: Caller, request: TxnRequest) -> None:
         """Comparing needs read permission; each operation of either branch needs what it needs by itself."""
+        self._check_txn(caller, request, set())
+
+    def _check_txn(self, caller: Caller, request: TxnRequest, leases: set[int]) -> None:
         for compare in request.compare:
             self._auth.check_read(caller, compare.key, compare.range_end)
-        self._check_ops(caller, request.success)
-        self._check_ops(caller, request.failure)
+        self._check_ops(caller, request.success, leases)
+        self._check_ops(caller, request.failure, leases)
 
-    def _check_ops(self, caller: Caller, ops: Iterable[RequestOp]) -> None:
+    def _check_ops(self, caller: Caller, ops: Iterable[RequestOp], leases: set[int]) -> None:
         for op in ops:
             which = op.WhichOneof("request")
             if which == "request_range":
                 self.check_range(caller, op.request_range)
             elif which == "request_put":
-                self.check_put(caller, op.request_put)
+                # Each lease only once, because its check may look at all of its keys.
+                put = op.request_put
+                self.check_put(caller, put, leases)
+                leases.add(put.lease)
             elif which == "request_delete_range":
                 self.check_delete_range(caller, op.request_delete_range)
             elif which == "request_txn":
-                self.check_txn(caller, op.request_txn)
+                self._check_txn(caller, op.request_txn, leases)
 
     def check_lease_write(self, caller: Caller, lease_id: int) -> None:
         """Renewing or revoking a lease needs write permission on every key attached to it."""
