@@ -44,3 +44,18 @@ def test_every_dependency_is_locked_to_an_accepted_version(file: str, extras: tu
     pinned = {normalized(name): version for name, version, _ in PINNED.findall((ROOT / file).read_text())}
     for requirement in map(Requirement, asked):
         assert requirement.specifier.contains(pinned[normalized(requirement.name)]), requirement
+
+
+def test_developers_get_the_build_tools_because_compiling_uses_their_environment() -> None:
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    declared = {Requirement(each).name for each in settings["project"]["optional-dependencies"]["dev"]}
+    assert {Requirement(each).name for each in settings["build-system"]["requires"]} <= declared
+
+
+@pytest.mark.parametrize("python", ["3.13", "3.14"])
+@pytest.mark.parametrize("processor", ["x86_64", "aarch64"])
+def test_new_pythons_get_the_leveldb_package_that_has_wheels_for_them(python: str, processor: str) -> None:
+    asked = map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
+    machine = {"python_version": python, "platform_machine": processor}
+    names = [each.name for each in asked if each.marker is None or each.marker.evaluate(machine)]
+    assert [name for name in names if name.startswith("plyvel")] == ["plyvel-next"]
