@@ -68,3 +68,16 @@ async def test_no_user_can_act_as_a_member(member: SecuredMember) -> None:
     assert member.member.applier.auth.user(MEMBER.user) is None
     request = pb.AuthUserAddRequest(name=MEMBER.user, password="p")
     assert await member.client.refused("Auth/UserAdd", request, await member.as_user("root")) == EMPTY
+
+
+async def test_the_limit_of_comparisons_reveals_nothing_about_the_keys_of_others(
+    member: SecuredMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.apply.txn.MAX_COMPARED_KEYS", 0)
+    await member.by("root", "KV/Put", pb.PutRequest(key=b"secret"))
+    for success in ([], [{"request_txn": {}}]):
+        request = pb.TxnRequest(compare=[{"key": b"sec", "range_end": b"sed"}], success=success)
+        assert await member.client.refused("KV/Txn", request) == EMPTY
+        assert await member.client.refused("KV/Txn", request, await member.as_user("both")) == DENIED
+        _, message = await member.client.refused("KV/Txn", request, await member.as_user("root"))
+        assert message == "etcdserver: too many operations in txn request"

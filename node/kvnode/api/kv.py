@@ -31,6 +31,7 @@ from kvnode.apply.checks import (
     is_read_only,
 )
 from kvnode.apply.commands import CommandKind
+from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.reads import (
     LONG_BYTES,
     LongResponseError,
@@ -128,7 +129,13 @@ class KvService:
             self._propose(CommandKind.TXN, payload, call)
             return
         check_txn(request, self._max_txn_ops)
-        check_comparisons(self._member.applier.store, request)
+        try:
+            check_comparisons(self._member.applier.store, request)
+        except TooManyOpsError:
+            # This error reveals how many keys a range has, and so, bit by bit, their names.  Callers without
+            # permission go on, to be refused in the same way and at the same time as with fewer keys.
+            if self._is_permitted(request, call):
+                raise
         if not is_read_only(request):
             self._propose(
                 CommandKind.TXN, payload, call, partial(self._reply_with_pairs, call), copies_in(request)
@@ -151,6 +158,14 @@ class KvService:
             return response.SerializeToString()
 
         self._read(call, execute, _is_serializable(request))
+
+    def _is_permitted(self, request: TxnRequest, call: UnaryCall) -> bool:
+        try:
+            if (caller := self._gate.caller(call)) is not None:
+                self._member.applier.permissions.check_txn(caller, request)
+        except KvError:
+            return False
+        return True
 
     def compact(self, payload: bytes, call: UnaryCall) -> None:
         """Discard old revisions; with ``physical``, wait until this member has deleted them."""
