@@ -249,3 +249,13 @@ def test_members_create_their_own_certificates_and_keep_them(cluster: MakeCluste
         assert run_kvctl([member.client_url], "--command-timeout=1s", "get", "k").code != 0
     trio[0].restart()
     assert (trio[0].data_dir / "fixtures" / "client" / "cert.pem").read_bytes() == certificates[trio[0]]
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+@pytest.mark.parametrize("hosts", [["[::]"], ["0.0.0.0", "[::]"]], ids=",".join)
+def test_a_member_that_listens_on_all_ipv6_addresses_accepts_ipv4_too(
+    cluster: MakeCluster, hosts: list[str]
+) -> None:
+    port = free_port()
+    cluster(1, listen_client_http_urls=",".join(f"http://{host}:{port}" for host in hosts))
+    socket.create_connection(("127.0.0.1", port)).close()

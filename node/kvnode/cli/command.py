@@ -67,11 +67,13 @@ def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interacti
 
     # Done before the slow imports below, so that clients wait instead of being refused.
     opened: dict[Url, list[socket.socket]] = {}
+    ports = [url.port for _, urls in _urls(config) for url in urls]
     for flag, urls in _urls(config):
         try:
             for url in urls:
                 if not url.is_unix:
-                    opened[url] = listen_on(url, reuse_port=config.socket_reuse_port)
+                    is_alone = ports.count(url.port) == 1
+                    opened[url] = listen_on(url, reuse_port=config.socket_reuse_port, is_alone=is_alone)
         except ListenError as error:
             from kvnode.cli.failures import ListenFlagError
 

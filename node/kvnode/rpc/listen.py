@@ -47,8 +47,10 @@ class ListenError(Exception):
         return cls(url, reason, is_in_use=is_in_use)
 
 
-def listen_on(url: Url, *, reuse_port: bool = False) -> list[socket.socket]:
+def listen_on(url: Url, *, reuse_port: bool = False, is_alone: bool = False) -> list[socket.socket]:
     """Listen on ``url``, which isn't a Unix socket.  From now on, clients wait instead of being refused.
+
+    If the URL ``is_alone`` on its port, ``[::]`` accepts IPv4 too, as in etcd.
 
     Returns:
         A listening socket for each address of the host.
@@ -77,7 +79,7 @@ def listen_on(url: Url, *, reuse_port: bool = False) -> list[socket.socket]:
             if reuse_port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             if family == socket.AF_INET6:
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not is_alone or len(addresses) > 1)
             # Accepted connections inherit this.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in _TCP_KEEPALIVE:
