@@ -45,7 +45,7 @@ class RangeSet:
         """Whether the set contains every key of a range.
 
         If the range is empty (its bound is at or below ``key``), the set must contain ``key``.  (etcd's
-        result depends on how its tree happens to be balanced; with few permissions it is the same.)
+        result depends on how its tree happens to be balanced; with one permission it is the same.)
         """
         place = bisect_right(self._starts, key) - 1
         if place < 0:
