@@ -1,7 +1,6 @@
 """Maintenance: compaction, defragmentation, quota and backups."""
 
 import asyncio
-import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +12,7 @@ from kvnode.mvcc.index_copy import decode_first
 from kvnode.pb import rpc_pb2
 from kvnode.storage.index_file import read_index
 from kvtest.commands import run_kvctl
-from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.processes import ClusterProcesses
 from kvtest.workload import check_kept, equal_hashes, eventually, writing
 
 #: A member with a small log, which opens a received state only once a file exists.
@@ -30,6 +29,15 @@ def open_slowly(*args, **kwargs):
 
 snapshots.Applier = open_slowly
 log_compaction.LOG_BYTES = 2 << 20
+sys.exit(main())
+"""
+
+_PROGRAM_WITH_SMALL_LOG = """
+import sys
+from kvnode.cli import main
+from kvnode.server import log_compaction
+
+log_compaction.LOG_BYTES, log_compaction.ABSENCE_BYTES = 1 << 20, 8 << 20
 sys.exit(main())
 """
 
@@ -99,6 +107,18 @@ async def test_the_index_is_saved_for_a_compaction_that_begins_during_another(cl
     await eventually(is_saved, what="the index is saved for the second compaction")
 
 
+async def test_a_compaction_keeps_up_with_new_writes(cluster: MakeCluster) -> None:
+    # With all its pauses, this compaction would take 200 s.
+    member = cluster(1, compaction_sleep_interval="100ms", compaction_batch_limit="1")[0]
+    async with Client(member.client_url, timeout_s=30.0) as client:
+        await asyncio.gather(*(client.put("k", str(n)) for n in range(2000)))
+        revision = (await client.range("x")).header.revision
+        compaction = asyncio.create_task(client.compact(revision, is_physical=True))
+        while not compaction.done():
+            await asyncio.gather(*(client.put("k", str(n)) for n in range(100)))
+        await compaction
+
+
 async def test_defragmentation_under_writes_loses_nothing_and_frees_space(
     trio: ClusterProcesses, client: Client
 ) -> None:
@@ -132,7 +152,7 @@ async def test_the_space_of_compacted_large_values_is_freed_although_somebody_re
     async with Client(member.client_url) as client:
         for number in range(100):
             await client.put("large", bytes([number]) * 1_000_000)
-        # A watch reads old revisions, and never to the end of what it could read.
+        # A watch begins to read old revisions, and is closed before it has read them all.
         async with client.watch("large", start_revision=2) as events:
             await anext(aiter(events))
         await eventually(lambda: retired_bytes() > 20_000_000, what="the log has deleted its oldest files")
@@ -234,10 +254,6 @@ async def test_a_snapshot_under_writes_restores_into_a_cluster_of_three(
     await equal_hashes(new)
 
 
-def compacted_to(member: MemberProcess) -> int:
-    return max(map(int, re.findall(r"compacted the log up to index (\d+)", member.log_text)), default=0)
-
-
 async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
     cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -253,7 +269,7 @@ async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
 
         receiver.kill()
         # While the leader still counts the member as active, it keeps the log for it.
-        while min(compacted_to(member) for member in members[:2]) < 40:
+        while min(member.compacted_index for member in members[:2]) < 40:
             await write("before")
         receiver.start()
         await eventually(lambda: len(list(receiver.data_dir.glob("state-*"))) == 2, what="a snapshot arrives")
@@ -262,3 +278,23 @@ async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
         async with Client(receiver.client_url) as reader:
             await eventually(lambda: reader.get("meanwhile79"), what="the member catches up")
     assert sum(member.log_text.count("sent snapshot at index") for member in members) == 1
+
+
+async def test_a_member_of_a_large_store_needs_no_snapshot_after_a_short_absence(
+    cluster: MakeCluster,
+) -> None:
+    members = cluster(3, command=[sys.executable, "-c", _PROGRAM_WITH_SMALL_LOG])
+    async with Client(members.endpoints, timeout_s=30.0) as client:
+        for number in range(100):
+            await client.put(f"before{number}", "v" * 100_000)
+    await equal_hashes(members)
+    # The next leader doesn't know which entries this one has.
+    absent = await asyncio.to_thread(members.leader)
+    absent.kill()
+    async with Client([each.client_url for each in members if each is not absent], timeout_s=30.0) as client:
+        for number in range(50):
+            await client.put(f"meanwhile{number}", "v" * 100_000)
+    snapshots = absent.log_text.count("continuing from the leader's snapshot")
+    await asyncio.to_thread(absent.restart)
+    await equal_hashes(members)
+    assert absent.log_text.count("continuing from the leader's snapshot") == snapshots

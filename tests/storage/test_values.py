@@ -4,6 +4,8 @@ import itertools
 import os
 import shutil
 import tempfile
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import hypothesis.strategies as st
@@ -18,16 +20,17 @@ from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
 from kvnode.steps import Steps, finish
+from kvnode.storage import garbage
 from kvnode.storage.engine import ReadView, Snapshot
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.leveldb_copy import copy_database
 from kvnode.storage.values import LARGE_BYTES, VALUES
 from kvnode.storage.wal import WalEngine
 from kvtest.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine
 
-#: When the log deletes a segment, it moves up to a 32nd part of this.
+#: When the log deletes a segment, it may move live entries of up to 1/32 of this size.
 SEGMENT_BYTES = 64 << 10
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d", b"e" * 300])
 SIZES = st.sampled_from([0, 10, LARGE_BYTES - 1, LARGE_BYTES, 7000, 30_000])
@@ -61,9 +64,8 @@ class Member:
         shutil.rmtree(self.directory / "synced", ignore_errors=True)
         copy_database(self.directory / "state", self.directory / "synced")
         self.synced_links = self.links()
-        shutil.rmtree(
-            self.directory / "synced" / VALUES, ignore_errors=True
-        )  # else the log seems to use them
+        # With the copy's hard links, it would look as if the log still used these files.
+        shutil.rmtree(self.directory / "synced" / VALUES, ignore_errors=True)
 
     def links(self) -> set[str]:
         values = self.directory / "state" / VALUES
@@ -160,13 +162,13 @@ class Model(RuleBasedStateMachine):
         self.memory.feed(entry)
         self.member.feed(entry)
 
-    def put(self, key: bytes, size: int, *, is_unlike: bool = True) -> rpc.PutRequest:
-        start = b"%d " % next(self.numbers) if is_unlike else b""
+    def put(self, key: bytes, size: int, *, is_unique: bool = True) -> rpc.PutRequest:
+        start = b"%d " % next(self.numbers) if is_unique else b""
         return rpc.PutRequest(key=key, value=start.ljust(size, b"x")[:size])
 
-    @rule(key=KEYS, size=SIZES, is_unlike=st.booleans())
-    def put_one(self, key: bytes, size: int, is_unlike: bool) -> None:
-        self.feed(self.put(key, size, is_unlike=is_unlike))
+    @rule(key=KEYS, size=SIZES, is_unique=st.booleans())
+    def put_one(self, key: bytes, size: int, is_unique: bool) -> None:
+        self.feed(self.put(key, size, is_unique=is_unique))
 
     @rule(puts=st.lists(st.tuples(KEYS, SIZES), min_size=1, max_size=9))
     def put_several_in_one_entry(self, puts: list[tuple[bytes, int]]) -> None:
@@ -211,7 +213,7 @@ class Model(RuleBasedStateMachine):
 
     @rule(key=KEYS)
     def free_all_space(self, key: bytes) -> None:
-        """The log deletes all segments before the last one if that has the only entry to keep."""
+        """Keep only one entry, in the last segment, so that the log deletes all earlier segments."""
         self.feed(*(self.put(key, size) for size in (30_000, 30_000, 10)))
         self.feed(self.put(key, 10))
         self.compact()
@@ -303,6 +305,30 @@ def test_the_space_of_compacted_values_is_freed(tmp_path: Path) -> None:
     assert len(revisions(after)) == 3
     after.close()
     member.close()
+
+
+@pytest.mark.parametrize("size", [300, LARGE_BYTES - 1, 20_000])
+def test_the_disk_stops_growing_if_the_history_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    """Without a log, large values are in LevelDB too, as after a snapshot."""
+    round_bytes = 1 << 20
+    monkeypatch.setattr(garbage, "PART_BYTES", round_bytes)
+    options = replace(STATE_OPTIONS, write_buffer_bytes=round_bytes // 4)
+    with closing(LevelDbEngine(tmp_path / "state", options, create=True)) as engine:
+        applier, machine = Applier(engine, is_local=lambda _: False), StateMachine()
+        for _ in range(6):
+            for key in range(10):
+                put = rpc.PutRequest(key=b"%d" % key, value=bytes(size))
+                applier.apply([machine.entry(*[put] * (round_bytes // size // 10))])
+            with closing(engine.snapshot()):  # a backup, which delays the freeing
+                applier.apply([machine.entry(rpc.CompactionRequest(revision=applier.store.current_revision))])
+                while applier.store.compact_step(1000):
+                    pass
+                finish(engine.free_space())
+            finish(engine.free_space())
+            assert applier.store.operations.compacted
+            assert engine.approximate_size_bytes() < 2 * round_bytes
 
 
 def test_the_values_of_other_commands_survive_a_broken_one(

@@ -170,6 +170,7 @@ class NodeConfig:
     )
     strict_reconfig_check: bool = flag("true", "Refuse membership changes that would lose the quorum.")
     pre_vote: bool = flag("true", "Start an election only if a majority would vote for this member.")
+    pace_messages: bool = flag("true", "As leader, save CPU by delaying messages that no client waits for.")
     corrupt_check_time_s: float = flag(
         "0s", "How often the leader compares the data of all members. 0 means never."
     )
@@ -186,7 +187,9 @@ class NodeConfig:
         "500", "Number of records that a compaction processes before it pauses.", at_least="1"
     )
     """The default takes about a millisecond."""
-    compaction_sleep_interval_s: float = flag("2ms", "How long a compaction pauses each time.", at_least="0")
+    compaction_sleep_interval_s: float = flag(
+        "2ms", "How long a compaction pauses each time, unless it falls behind new writes.", at_least="0"
+    )
     auto_compaction_mode: CompactionMode = flag(
         "periodic", "What --auto-compaction-retention counts: periodic means time, revision means revisions."
     )
