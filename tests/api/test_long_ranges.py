@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from unittest.mock import AsyncMock
 
 import pytest
 from google.protobuf.message import Message
@@ -151,6 +152,34 @@ async def test_a_txn_of_many_ranges_begins_again_after_a_compaction_unless_it_na
     assert message == "etcdserver: mvcc: required revision has been compacted"
 
 
+@pytest.mark.parametrize("kind", [LongRange, LongTxn])
+async def test_a_range_and_frequent_compactions_do_not_starve_each_other(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, kind: type
+) -> None:
+    await fill(served)
+    store, turn = served.member.applier.store, long_ranges.LongRanges._turn
+
+    def compact_first(ranges: long_ranges.LongRanges) -> None:
+        if store.current_revision < 10 * KEYS:
+            propose(served, CommandKind.PUT, pb.PutRequest(key=b"k049"))
+            compact(served, store.current_revision)
+        turn(ranges)
+
+    monkeypatch.setattr(long_ranges.LongRanges, "_turn", compact_first)
+    if kind is LongRange:
+        answer = await served.client.kv("KV/Range", EVERYTHING)
+    else:
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=EVERYTHING)] * 2)
+        answer = (await served.client.kv("KV/Txn", request)).responses[1].response_range
+    assert len(answer.kvs) == KEYS
+    assert answer.kvs[-1].mod_revision == answer.header.revision == KEYS + 2 < store.compact_revision
+    store.hold("the next reader")
+    assert not store.holds
+    assert not store.compact_step(1000)
+    store.hold("the next reader")
+    assert store.holds
+
+
 async def test_a_compaction_fails_a_range_at_an_older_revision(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -295,3 +324,30 @@ async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
     found = await served.client.kv("KV/Range", pb.RangeRequest(key=b"large", range_end=b"largf"))
     assert [len(pair.value) for pair in found.kvs] == [2**20] * 5
     assert steps >= 5
+
+
+async def test_a_txn_may_read_all_data_once_but_not_many_times(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.apply.long_txn.MAX_RESPONSE_BYTES", 0)
+    await fill(served)
+    once = [pb.RequestOp(request_range=EVERYTHING)]
+    await served.client.kv("KV/Txn", pb.TxnRequest(success=once))
+    refusal = await served.client.refused("KV/Txn", pb.TxnRequest(success=once * 5))
+    assert refusal == (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: response is too large")
+
+
+async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    before = await served.client.kv("KV/Range", EVERYTHING)
+    monkeypatch.setattr("kvnode.turn.Turn.next", pause := AsyncMock())
+    delete = pb.RequestOp(request_delete_range={"key": b"k", "range_end": b"l", "prev_kv": True})
+    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}, {"request_txn": {"success": [delete]}}])
+    read, nested = (await served.client.kv("KV/Txn", request)).responses
+    deleted = nested.response_txn.responses[0].response_delete_range
+    assert read.response_range.kvs == deleted.prev_kvs == before.kvs
+    assert read.response_range.count == deleted.deleted == KEYS
+    assert nested.response_txn.HasField("header")
+    assert pause.await_count >= 2 * KEYS

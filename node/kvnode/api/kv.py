@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from google.protobuf.message import Message
 
+from kvnode.api.copying_writes import CopyingWrites, copies_in
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
+from kvnode.api.large_responses import LargeResponses
 from kvnode.api.long_ranges import LongRanges
 from kvnode.api.port import Method, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.api.range_stream import RangeStreams
@@ -28,6 +31,7 @@ from kvnode.apply.checks import (
     is_read_only,
 )
 from kvnode.apply.commands import CommandKind
+from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.reads import (
     LONG_BYTES,
     LongResponseError,
@@ -63,6 +67,8 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
+        self._copying = CopyingWrites()
+        self._large = LargeResponses()
         self._max_txn_ops = gate.member.config.max_txn_ops
 
     def methods(self) -> Sequence[Method]:
@@ -106,13 +112,14 @@ class KvService:
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
-        check_put(PutRequest.FromString(payload))
-        self._propose(CommandKind.PUT, payload, call)
+        request = PutRequest.FromString(payload)
+        check_put(request)
+        self._propose(CommandKind.PUT, payload, call, copies=1 if request.ignore_value else 0)
 
     def delete_range(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
         check_delete_range(DeleteRangeRequest.FromString(payload))
-        self._propose(CommandKind.DELETE_RANGE, payload, call)
+        self._propose(CommandKind.DELETE_RANGE, payload, call, partial(self._reply_with_pairs, call))
 
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
@@ -122,12 +129,21 @@ class KvService:
             return
         check_txn_size(payload, self._max_txn_ops)
         request = TxnRequest.FromString(payload)
-        has_puts = guarded_puts(request, self._max_txn_ops) is not None
-        if not has_puts:
-            check_txn(request, self._max_txn_ops)
-            check_comparisons(self._member.applier.store, request)
-        if has_puts or not is_read_only(request):
+        if guarded_puts(request, self._max_txn_ops) is not None:
             self._propose(CommandKind.TXN, payload, call)
+            return
+        check_txn(request, self._max_txn_ops)
+        try:
+            check_comparisons(self._member.applier.store, request)
+        except TooManyOpsError:
+            # This error reveals how many keys a range has, and so, bit by bit, their names.  Callers without
+            # permission go on, to be refused in the same way and at the same time as with fewer keys.
+            if self._is_permitted(request, call):
+                raise
+        if not is_read_only(request):
+            self._propose(
+                CommandKind.TXN, payload, call, partial(self._reply_with_pairs, call), copies_in(request)
+            )
             return
 
         def check() -> None:
@@ -147,6 +163,14 @@ class KvService:
 
         self._read(call, execute, _is_serializable(request))
 
+    def _is_permitted(self, request: TxnRequest, call: UnaryCall) -> bool:
+        try:
+            if (caller := self._gate.caller(call)) is not None:
+                self._member.applier.permissions.check_txn(caller, request)
+        except KvError:
+            return False
+        return True
+
     def compact(self, payload: bytes, call: UnaryCall) -> None:
         """Discard old revisions; with ``physical``, wait until this member has deleted them."""
         self._gate.check_service(call)
@@ -165,6 +189,7 @@ class KvService:
         payload: bytes,
         call: UnaryCall,
         then: Callable[[Message], None] | None = None,
+        copies: int = 0,
     ) -> None:
         if len(payload) > self._max_request_bytes:
             raise RequestTooLargeError
@@ -178,7 +203,11 @@ class KvService:
             else:
                 self._reply(result, call)
 
-        self._member.consensus.propose(kind, payload, done, caller)
+        if copies:
+            propose = partial(self._member.consensus.propose, kind, payload, caller=caller)
+            self._copying.add(call, copies, len(payload), propose, done)
+        else:
+            self._member.consensus.propose(kind, payload, done, caller)
 
     def _read(self, call: UnaryCall, execute: Callable[[], bytes | None], is_serializable: bool) -> None:
         """Answer with the result of ``execute``.  If that is None, ``execute`` answers the call itself."""
@@ -203,6 +232,10 @@ class KvService:
         # All responses have their header in the same field, so one type can stand for all.
         self._gate.fill(cast(PutResponse, response).header)
         call.reply(response.SerializeToString())
+
+    def _reply_with_pairs(self, call: UnaryCall, response: Message) -> None:
+        self._gate.fill(cast(PutResponse, response).header)
+        self._large.reply(response, call)
 
 
 def _is_serializable(request: TxnRequest) -> bool:

@@ -26,7 +26,7 @@ from kvnode.status import KvError
 if TYPE_CHECKING:
     from kvnode.api.gate import Gate
 
-__all__ = ["LongRanges"]
+__all__ = ["LongRanges", "reply_with_parts"]
 
 #: Long ranges that may wait; above this, new ones are refused.
 LIMIT_COUNT: Final = 10_000
@@ -84,6 +84,7 @@ class LongRanges:
         before_bytes = reading.range.held_bytes
         if reading.call.is_cancelled or self._is_over(reading):
             self._held_bytes -= before_bytes
+            self._member.applier.store.holds.pop(reading.range, None)
         else:
             self._held_bytes += reading.range.held_bytes - before_bytes
             if self._held_bytes > LIMIT_BYTES:
@@ -107,7 +108,7 @@ class LongRanges:
         # Get the store each time: a snapshot may have replaced the state.
         store = self._member.applier.store
         try:
-            if not reading.range.step(store):
+            if not _step(store, reading.range):
                 return False
             reading.check()
             header = self._gate.encoded_header(reading.range.header_revision)
@@ -115,7 +116,10 @@ class LongRanges:
         except CompactedError as error:
             if reading.range.is_outdated(store):
                 # The client has not asked for this revision, so read the current one.
-                self._readings.append(reading._replace(range=_begun(store, reading.request)))
+                again = _begun(store, reading.request)
+                # Otherwise frequent compactions would never let it finish.
+                store.hold(again)
+                self._readings.append(reading._replace(range=again))
             else:
                 self._fail(reading, error)
             return True
@@ -125,11 +129,7 @@ class LongRanges:
         operations = store.operations
         operations.ranges += 1
         operations.range_s.observe(operations.clock() - reading.begun_s)
-        if reading.range.size_bytes < LARGE_BYTES:
-            reading.call.reply(b"".join(parts))
-        else:
-            joining = asyncio.get_running_loop().run_in_executor(None, b"".join, parts)
-            joining.add_done_callback(lambda joined: _reply(reading.call, joined))
+        reply_with_parts(reading.call, parts)
         return True
 
     def _fail(self, reading: _Reading, error: KvError) -> None:
@@ -141,6 +141,26 @@ class LongRanges:
 
 def _begun(store: Store, request: RangeRequest | TxnRequest) -> LongRange | LongTxn:
     return LongTxn(store, request) if isinstance(request, TxnRequest) else LongRange(store, request)
+
+
+def _step(store: Store, reader: LongRange | LongTxn) -> bool:
+    """Read a slice.  Compactions that wait for the reader are hidden from it, but from nobody else."""
+    if reader not in store.holds:
+        return reader.step(store)
+    compact_revision, store.compact_revision = store.compact_revision, store.holds[reader]
+    try:
+        return reader.step(store)
+    finally:
+        store.compact_revision = compact_revision
+
+
+def reply_with_parts(call: UnaryCall, parts: list[bytes]) -> None:
+    """Join the parts of an answer and send it."""
+    if sum(map(len, parts)) < LARGE_BYTES:
+        call.reply(b"".join(parts))
+    else:
+        joining = asyncio.get_running_loop().run_in_executor(None, b"".join, parts)
+        joining.add_done_callback(lambda joined: _reply(call, joined))
 
 
 def _reply(call: UnaryCall, joined: asyncio.Future[bytes]) -> None:
