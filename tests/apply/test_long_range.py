@@ -6,7 +6,8 @@ import pytest
 from kvnode.apply import long_range
 from kvnode.apply.long_range import LongRange, is_long
 from kvnode.apply.long_txn import LongTxn
-from kvnode.apply.reads import encode_range, execute_read_txn
+from kvnode.apply.range_read import encode_range
+from kvnode.apply.txn import execute_read_txn
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.pb import rpc_pb2 as rpc
 from kvtest.state_machine import StateMachine

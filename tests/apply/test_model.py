@@ -11,7 +11,7 @@ import hypothesis.strategies as st
 import pytest
 from hypothesis import settings
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
-from kvnode.apply.reads import execute_range
+from kvnode.apply.range_read import execute_range
 from kvnode.mvcc import key_blocks
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.watch import WatchHub, WatchSpec

@@ -4,7 +4,7 @@
 """
 
 import pytest
-from kvnode.apply.reads import encode_range, execute_range
+from kvnode.apply.range_read import encode_range, execute_range
 from kvnode.mvcc import store as mvcc_store
 from kvnode.pb import kv_pb2
 from kvnode.pb import rpc_pb2 as rpc

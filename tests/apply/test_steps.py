@@ -6,7 +6,8 @@ from kvnode.apply import applier, txn, writes
 from kvnode.apply.errors import ResponseTooLargeError
 from kvnode.apply.long_range import LongRange
 from kvnode.apply.long_txn import LongTxn
-from kvnode.apply.reads import encode_slice, execute_range, execute_read_txn
+from kvnode.apply.range_read import encode_slice, execute_range
+from kvnode.apply.txn import execute_read_txn
 from kvnode.auth.caller import MEMBER
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as rpc

@@ -3,8 +3,7 @@
 import pytest
 from kvnode.apply import long_range
 from kvnode.apply.errors import TooManyOpsError
-from kvnode.apply.reads import execute_read_txn
-from kvnode.apply.txn import RangeReader, check_comparisons, choose_branch, execute_branch
+from kvnode.apply.txn import RangeReader, check_comparisons, choose_branch, execute_branch, execute_read_txn
 from kvnode.mvcc.errors import CompactedError
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.steps import finish

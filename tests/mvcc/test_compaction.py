@@ -1,7 +1,7 @@
 """Compaction works in steps, survives restarts, and does not change what clients can read."""
 
 import pytest
-from kvnode.apply.reads import execute_range
+from kvnode.apply.range_read import execute_range
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.mvcc.revision import parse_key

@@ -32,15 +32,10 @@ from kvnode.apply.checks import (
 )
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
-from kvnode.apply.reads import (
-    LONG_BYTES,
-    LongResponseError,
-    encode_range,
-    execute_read_txn,
-    is_long,
-    is_long_txn,
-)
-from kvnode.apply.txn import check_comparisons
+from kvnode.apply.long_range import LONG_BYTES, is_long
+from kvnode.apply.long_txn import is_long_txn
+from kvnode.apply.range_read import LongResponseError, encode_range
+from kvnode.apply.txn import check_comparisons, execute_read_txn
 from kvnode.apply.updates import read_update
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,

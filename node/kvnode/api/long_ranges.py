@@ -15,7 +15,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvnode.api.port import UnaryCall
-from kvnode.apply.reads import LongRange, LongTxn
+from kvnode.apply.long_range import LongRange
+from kvnode.apply.long_txn import LongTxn
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest

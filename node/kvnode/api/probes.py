@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import NamedTuple
 
 from kvnode.api.gate import Gate
-from kvnode.apply.reads import execute_range
+from kvnode.apply.range_read import execute_range
 from kvnode.pb.rpc_pb2 import AlarmType, RangeRequest
 from kvnode.server.errors import NoLeaderError
 from kvnode.status import KvError

@@ -21,7 +21,8 @@ from kvnode.api.port import Call, RpcError
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.checks import check_range, check_txn
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.reads import execute_range, is_long
+from kvnode.apply.long_range import is_long
+from kvnode.apply.range_read import execute_range
 from kvnode.auth.caller import MEMBER
 from kvnode.pb.rpc_pb2 import (
     Compare,

@@ -14,8 +14,9 @@ from kvnode.api.gate import Gate
 from kvnode.api.port import RpcError, StreamCall
 from kvnode.api.streams import parse
 from kvnode.apply.checks import check_range
+from kvnode.apply.long_range import LongRange
+from kvnode.apply.range_read import encode_slice
 from kvnode.apply.ranges import stop_of
-from kvnode.apply.reads import LongRange, encode_slice
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError
 from kvnode.mvcc.records import length_prefixed, varint

@@ -22,7 +22,7 @@ from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse
 from kvnode.status import KvError
-from kvnode.steps import Steps
+from kvnode.steps import Steps, finish
 
 __all__ = [
     "MAX_RESPONSE_BYTES",
@@ -33,6 +33,7 @@ __all__ = [
     "check_comparisons",
     "choose_branch",
     "execute_branch",
+    "execute_read_txn",
     "holds",
     "write_branch",
 ]
@@ -234,6 +235,20 @@ def execute_branch(
             writer.put(op, answer.response_put)
         else:
             yield from writer.delete_range(op, answer.response_delete_range)
+
+
+def execute_read_txn(store: Store, request: TxnRequest) -> TxnResponse:
+    """Return the response to a checked transaction of only ranges.
+
+    Raises:
+        FutureRevisionError, CompactedError: a range's revision can't be read.
+    """
+    branch = finish(choose_branch(store, request))
+    check_branch(store, branch, None)
+    response = TxnResponse()
+    finish(execute_branch(store, branch, RangeReader(store), None, response))
+    response.header.revision = store.current_revision
+    return response
 
 
 def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:

@@ -9,7 +9,8 @@ from kvnode.api.kv import KvService
 from kvnode.api.port import UnaryCall
 from kvnode.apply.applier import Applier
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.reads import LongRange, LongTxn
+from kvnode.apply.long_range import LongRange
+from kvnode.apply.long_txn import LongTxn
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.status import KvError, StatusCode
 from kvtest.called_services import Call
