@@ -39,7 +39,7 @@ _END: Final = b"m"
 
 
 class _AtOnce:
-    """Answers long reads at once, because the simulation has no event loop."""
+    """Does at once what a member spreads over several turns, because the simulation has no event loop."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -50,6 +50,12 @@ class _AtOnce:
         while not reads.step(store):
             pass
         call.reply(b"".join(reads.parts(self._gate.encoded_header(reads.header_revision))))
+
+    def add(self, call: UnaryCall, copies: int, size_bytes: int, propose: Any, done: Any) -> None:
+        propose(done)
+
+    def reply(self, response: Message, call: UnaryCall) -> None:
+        call.reply(response.SerializeToString())
 
 
 class _Port:
@@ -125,7 +131,7 @@ def ask_anything(world: "SimWorld") -> None:
     def ask() -> None:
         gate = Gate(cast(Any, _Port(process)))
         service = KvService(gate, cast(Any, None))
-        service._long_ranges = cast(Any, _AtOnce(gate))
+        service._long_ranges = service._copying = service._large = cast(Any, _AtOnce(gate))
         try:
             handle(service, request.payloads[0], call)
         except KvError as error:
