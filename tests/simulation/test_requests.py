@@ -3,7 +3,7 @@
 from functools import partial
 
 import pytest
-from kvnode.apply.applier import Applier
+from kvnode.apply.applier import AppliedBatch, Applier
 from kvnode.apply.commands import CommandKind, encode_command
 from kvnode.apply.genesis import write_genesis
 from kvnode.apply.membership import MemberRecord
@@ -26,7 +26,7 @@ from kvnode.server.effects import Apply, Report, Send, Write
 from kvnode.server.errors import LeaderChangedError, NotLeaderError
 from kvnode.server.proposals import Proposals
 from kvnode.server.reads import Reads
-from kvnode.server.replica import Renewal, Replica, Requests
+from kvnode.server.replica import STATE_BATCH_BYTES, Renewal, Replica, Requests
 from kvnode.steps import finish
 from kvnode.storage.log_store import LogStore
 from kvtest.memory_engine import MemoryEngine
@@ -52,6 +52,11 @@ class Member:
         self.replica = Replica(RawNode(config, log), log, applier)
         self.requests = Requests(self.replica, self.proposals, self.reads)
         self.conf_state = start.conf_state
+        self.batch_bytes: list[int] = []
+
+    def applied(self, batch: AppliedBatch) -> tuple[()]:
+        self.batch_bytes.append(sum(len(change.record) for _, changes in batch.changes for change in changes))
+        return ()
 
     def win(self) -> None:
         """Win an election with the vote of the other member."""
@@ -74,7 +79,7 @@ class Member:
                 if isinstance(effect, Send):
                     sent += effect.messages
                 elif isinstance(effect, Apply):
-                    finish(self.requests.apply(effect, lambda batch: ()))
+                    finish(self.requests.apply(effect, self.applied))
                     self.replica.begin_lease_clocks(100.0)
                 elif isinstance(effect, Report):
                     self.replica.keep_lease_clocks(effect.events, 100.0, 1.0)
@@ -100,6 +105,19 @@ def test_a_snapshot_can_complete_a_waiting_read() -> None:
     member.replica.step(InstallSnapshot(LEADER, ME, 3, SnapshotMetadata(50, 3, member.conf_state)))
     member.work()
     assert answers == [None]
+
+
+def test_a_member_that_catches_up_holds_only_a_few_copies_of_a_large_value() -> None:
+    member = Member()
+    puts = [PutRequest(key=b"k", value=bytes(500_000)), *[PutRequest(key=b"k", ignore_value=True)] * 49]
+    entries = tuple(
+        Entry(3, index, EntryKind.NORMAL, encode_command(CommandKind.PUT, index, put.SerializeToString()))
+        for index, put in enumerate(puts, 2)
+    )
+    member.replica.step(AppendEntries(LEADER, ME, 3, 1, 1, 51, entries))
+    member.work()
+    assert member.replica.applier.store.current_revision == 51
+    assert max(member.batch_bytes) < 2 * STATE_BATCH_BYTES
 
 
 def test_is_installing_tells_whether_a_received_state_will_be_used() -> None:

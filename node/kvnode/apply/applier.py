@@ -315,7 +315,9 @@ class Applier:
         """Apply committed entries like ``steps``, but all at once."""
         return finish(self.steps(entries, sync=sync))
 
-    def steps(self, entries: Sequence[Entry], *, sync: bool = False) -> Steps[AppliedBatch]:
+    def steps(
+        self, entries: Sequence[Entry], *, sync: bool = False, limit_bytes: int = 0
+    ) -> Steps[AppliedBatch]:
         """Apply committed entries in order, and skip those that were applied before.
 
         There are several steps only if the commands take long.  Nobody sees anything of ``entries`` before
@@ -324,6 +326,7 @@ class Applier:
         Args:
             entries: as raft hands them out, without gaps.
             sync: return only when the write batch is on stable storage.
+            limit_bytes: begin no further entry once the batch has put this much; 0 for no limit.
 
         Raises:
             StorageError: the state could not be read or written; the member must stop.
@@ -339,9 +342,12 @@ class Applier:
         self._step_until_s, self._is_late = store.operations.clock() + STEP_S, False
         self._response_room_bytes = BATCH_RESPONSE_BYTES
         index, term = self.applied_index, self.applied_term
+        before_bytes = store.retained_bytes
         for entry in entries:
             if entry.index <= index:
                 continue
+            if 0 < limit_bytes <= store.retained_bytes - before_bytes:
+                break
             index, term = self._index, _ = entry.index, entry.term
             if entry.kind is EntryKind.CONF_CHANGE:
                 try:

@@ -25,6 +25,9 @@ __all__ = ["Renewal", "Replica", "Requests"]
 
 #: An entry of this size takes no more writes, so that a burst is sent and written in pipelined pieces.
 BATCH_BYTES = 1 << 20
+#: The state is written once it has grown by this much.  Small entries can copy large values, so a member that
+#: catches up would otherwise hold gigabytes in one batch.
+STATE_BATCH_BYTES = 4 << 20
 
 
 class Replica:
@@ -99,10 +102,10 @@ class Replica:
     def apply(self, entries: tuple[Entry, ...]) -> Steps[AppliedBatch]:
         """Apply committed entries in order, and pass membership changes to the core.
 
-        If the result has a ``fault``, ``applier`` has been replaced.
+        It may stop before the last entry.  If the result has a ``fault``, ``applier`` has been replaced.
         """
         try:
-            batch = yield from self.applier.steps(entries)
+            batch = yield from self.applier.steps(entries, limit_bytes=STATE_BATCH_BYTES)
         except BrokenCommandError as fault:
             if self.applier.lessor.is_primary:
                 self._clocks_extend_s = 0.0  # all leases restart
@@ -245,9 +248,13 @@ class Requests:
         for read in effect.read_states:
             is_due = reads.confirmed(read.index, read.context) or is_due
         if effect.entries:
-            batch = yield from self._replica.apply(effect.entries)
-            yield from on_applied(batch)
-            proposals.resolve(batch.results)
+            while True:
+                batch = yield from self._replica.apply(effect.entries)
+                yield from on_applied(batch)
+                proposals.resolve(batch.results)
+                if batch.last_index >= effect.entries[-1].index:
+                    break
+                yield None
             term = effect.entries[-1].term
             if term > self._applied_term:
                 self._applied_term = term

@@ -301,9 +301,12 @@ class Process:
         first = self.applier.applied_index + 1
 
         def on_applied(batch: AppliedBatch) -> Steps[None]:
+            nonlocal first
             if batch.fault is not None:
                 raise batch.fault  # a real member would continue, but a simulation must fail
-            self.outside.history.applied(self.member_id, effect.entries, first, batch)
+            entries = tuple(entry for entry in effect.entries if entry.index <= batch.last_index)
+            self.outside.history.applied(self.member_id, entries, first, batch)
+            first = batch.last_index + 1
             self._revision_goes_on()
             for revision, changes in batch.changes:
                 yield from self.hub.notify(revision, changes)
