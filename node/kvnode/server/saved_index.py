@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import math
+import time
+from collections.abc import Iterator
 from functools import partial
 
 from kvnode.mvcc.store import Store
@@ -20,6 +22,8 @@ __all__ = ["SavedIndex"]
 CHECK_S = 1.0
 #: The pause after an attempt, so that a full disk doesn't cause a warning at every check.
 PAUSE_S = 10.0
+#: Copy for this long at a time.  With one piece at a time, clients could add keys as fast as they are copied.
+TURN_S = 0.005
 
 log = logging.getLogger(__name__)
 
@@ -65,8 +69,8 @@ class SavedIndex:
         state, thread = self._state, self._state.thread
         await _written(store)
         revision, pieces = store.copy_index()
-        for piece in pieces:
-            await thread.run(partial(writer.write, piece))
+        while some := _take_for_a_turn(pieces):
+            await thread.run(partial(writer.write, *some))
         await _written(store)
         await thread.run(store.engine.sync, is_write=True)
         if state.applier.store is store:  # else the copy may have changes that were never written
@@ -77,6 +81,16 @@ class SavedIndex:
         path = self._data.state_path(self._log.state_generation)
         _, reserve = free_and_reserve_bytes(path, self._config)
         return IndexFileWriter(path, int(reserve * RESERVE_FREE_TIMES))
+
+
+def _take_for_a_turn(pieces: Iterator[bytes]) -> list[bytes]:
+    until_s = time.perf_counter() + TURN_S
+    taken = []
+    for piece in pieces:
+        taken.append(piece)
+        if time.perf_counter() > until_s:
+            break
+    return taken
 
 
 async def _written(store: Store) -> None:

@@ -82,11 +82,13 @@ class IndexFileWriter:
         self._check_room()
         self._file = (state / _TEMPORARY).open("wb")
 
-    def write(self, piece: bytes) -> None:
-        self._crc = google_crc32c.extend(self._crc, piece)
-        self._file.write(_HEAD.pack(len(piece), self._crc))
-        self._file.write(piece)
-        self._unsynced_bytes += len(piece)
+    def write(self, *pieces: bytes) -> None:
+        parts: list[bytes] = []
+        for piece in pieces:
+            self._crc = google_crc32c.extend(self._crc, piece)
+            parts += (_HEAD.pack(len(piece), self._crc), piece)
+        # One call, because after each this thread has to wait for the GIL.
+        self._unsynced_bytes += self._file.write(b"".join(parts))
         if self._unsynced_bytes > _SYNC_BYTES:
             self._sync()
             self._check_room()
