@@ -22,6 +22,8 @@ def configure(settings: kopf.OperatorSettings) -> None:
     """Configure kopf."""
     # kopf removes this finalizer from objects that don't seem to need it, so it must not be the operator's.
     settings.persistence.finalizer = f"{GROUP}/unused"
+    # By default, kopf kills the process ten minutes after it has failed, even if it runs again by then.
+    settings.process.ultimate_exiting_timeout = None
     settings.peering.standalone = True
     # The operator posts its own Events. kopf would also post its log lines as Events.
     settings.posting.enabled = False

@@ -30,6 +30,9 @@ logger = logging.getLogger(__name__)
 
 EXIT_LOST = 1
 
+_RESTART_KOPF_S = 10.0
+"""Pause after kopf has failed. Meanwhile, the cache reports all changes."""
+
 
 def _exit_now(reason: str) -> None:
     """Exit without finishing current requests: another operator may lead by now."""
@@ -41,9 +44,7 @@ def _exit_now(reason: str) -> None:
 async def run(settings: Settings) -> int:
     """Run until stopped; return the exit code."""
     stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+    _stop_on_signals(stop)
 
     configuration = await log_in()
     kube = KubeClient(configuration)
@@ -109,14 +110,20 @@ async def run(settings: Settings) -> int:
         metrics.is_leader.set(1)
         stack.push_async_callback(leadership.release)
         stack.push_async_callback(runtime.stop)
-        # When kopf ends, it cancels all tasks that were started after it. The Lease's task must run longer.
         _keep_running(stack, leadership.renew_until_lost(), "the lease was lost")
         for resource in (CLUSTERS, SNAPSHOTS):
             cache.report_all(resource)
-        # kopf ends if it may not watch a namespace, for example because the namespace was deleted.
-        served = tuple(filter(cache.is_served, settings.namespaces))
-        await _work(replace(settings, namespaces=served or settings.namespaces), runtime, configuration, stop)
+        while not stop.is_set():
+            # kopf ends if it may not watch a namespace, for example because the namespace was deleted.
+            served = tuple(filter(cache.is_served, settings.namespaces)) or settings.namespaces
+            await _run_kopf(replace(settings, namespaces=served), runtime, configuration, stop)
+            await _until_stopped(asyncio.sleep(_RESTART_KOPF_S), stop)
     return 0
+
+
+def _stop_on_signals(stop: asyncio.Event) -> None:
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
 
 
 def _keep_running(stack: contextlib.AsyncExitStack, work: Coroutine[Any, Any, None], reason: str) -> None:
@@ -131,23 +138,32 @@ def _keep_running(stack: contextlib.AsyncExitStack, work: Coroutine[Any, Any, No
     stack.callback(task.cancel)
 
 
-async def _work(
+async def _run_kopf(
     settings: Settings, runtime: Runtime, configuration: Configuration, stop: asyncio.Event
 ) -> None:
-    """Run kopf until ``stop`` is set. An error in kopf ends the process."""
-    await kopf.operator(
+    """Run kopf until ``stop`` is set or kopf fails, as it does after most errors on a watch."""
+    # `kopf.operator` would end by cancelling all tasks that started after it, including the operator's own.
+    tasks = await kopf.spawn_tasks(
         registry=handlers.make_registry(runtime, configuration),
         settings=kopf.OperatorSettings(),
         standalone=True,
         clusterwide=not settings.namespaces,
         namespaces=settings.namespaces,
-        stop_flag=stop,
         # kopf's default identity contains the user's name, but in a pod the user ID may have none.
         identity=settings.identity,  # type: ignore[arg-type]  # a NewType of str that kopf keeps to itself
     )
+    _stop_on_signals(stop)  # kopf has replaced the signal handlers
+    try:
+        await _until_stopped(asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED), stop)
+    finally:
+        for task in tasks:
+            task.cancel()
+        for result in await asyncio.gather(*tasks, return_exceptions=True):
+            if isinstance(result, Exception):
+                logger.warning("kopf failed; will start it again", extra={"error": repr(result)})
 
 
-async def _until_stopped(work: Coroutine[Any, Any, None], stop: asyncio.Event) -> bool:
+async def _until_stopped(work: Coroutine[Any, Any, object], stop: asyncio.Event) -> bool:
     """Run ``work`` to its end; return False if the process was told to stop first."""
     task = asyncio.create_task(work)
     stopping = asyncio.create_task(stop.wait())

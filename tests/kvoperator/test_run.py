@@ -1,20 +1,74 @@
-"""The start of the operator's process."""
+"""The operator's process, with the real kopf."""
 
 import asyncio
+import contextlib
 import getpass
+import signal
 import time
-from typing import Any
+from collections.abc import AsyncIterator
 
-import kopf
 import pytest
-from kopf._core.reactor import running
+from aiohttp import test_utils, web
 from kvoperator import run
 from kvoperator.clients.kube import CLUSTERS, Labels, Listing, ResourceType
+from kvoperator.clients.login import Configuration
 from kvoperator.errors import KubeRefusedError
+from kvoperator.model.names import API_VERSION, GROUP, VERSION
 from kvoperator.settings import settings_from
 from kvtest.fake_kube import FakeKube
 
-ENVIRONMENT = {"KVOPERATOR_NODE_IMAGE": "n", "KVOPERATOR_AGENT_IMAGE": "a", "POD_NAME": "kvoperator-1"}
+ENVIRONMENT = {
+    "KVOPERATOR_NODE_IMAGE": "n",
+    "KVOPERATOR_AGENT_IMAGE": "a",
+    "KVOPERATOR_HTTP_PORT": "0",
+    "KVOPERATOR_WATCH_NAMESPACES": "apps,gone",
+    "POD_NAME": "kvoperator-1",
+}
+VERSIONS = {"preferredVersion": {"version": VERSION}, "versions": [{"version": VERSION}]}
+TYPE = {"name": CLUSTERS.plural, "kind": CLUSTERS.kind, "singularName": "", "namespaced": True}
+ANSWERS = {
+    "/api": {"versions": []},
+    "/apis": {"groups": [{"name": GROUP, **VERSIONS}]},
+    f"/apis/{API_VERSION}": {"resources": [{**TYPE, "verbs": ["list", "watch", "patch"]}]},
+}
+
+
+class Kube(FakeKube):
+    """Refuses to list the objects of a deleted namespace, because the operator has no Role there."""
+
+    def __init__(self) -> None:
+        super().__init__(time.time)
+        self.kopf_watches: asyncio.Queue[str] = asyncio.Queue()
+
+    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
+        if namespace == "gone":
+            raise KubeRefusedError(f"{resource.plural} is forbidden", code=403)
+        return await super().list_all(resource, namespace, labels)
+
+    async def answer_kopf(self, request: web.BaseRequest) -> web.Response:
+        """Show kopf no objects, and end each of its watches with an error."""
+        if "watch" not in request.query:
+            return web.json_response(ANSWERS.get(request.path, {"items": []}))
+        self.kopf_watches.put_nowait(request.path)
+        return web.json_response({"type": "ERROR", "object": {"code": 500}})
+
+    async def close(self) -> None:
+        pass
+
+
+@contextlib.asynccontextmanager
+async def running_operator(kube: Kube, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
+    async def log_in() -> Configuration:
+        return Configuration(host=str(server.make_url("")))
+
+    monkeypatch.setattr(run, "log_in", log_in)
+    monkeypatch.setattr(run, "KubeClient", lambda _configuration: kube)
+    monkeypatch.setattr(run, "_RESTART_KOPF_S", 0)
+    async with test_utils.RawTestServer(kube.answer_kopf) as server, asyncio.TaskGroup() as group:
+        operator = group.create_task(run.run(settings_from(ENVIRONMENT)))
+        yield
+        signal.raise_signal(signal.SIGTERM)
+    assert operator.result() == 0
 
 
 async def test_a_user_without_a_name_can_run_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,56 +77,25 @@ async def test_a_user_without_a_name_can_run_the_operator(monkeypatch: pytest.Mo
     def nobody() -> str:
         raise KeyError("getpwuid(): uid not found: 1000680000")
 
-    async def operator(*, stop_flag: asyncio.Event, **options: Any) -> None:
-        # Do the same as kopf.operator, but don't run the tasks.
-        tasks = await running.spawn_tasks(stop_flag=stop_flag, **options)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        started.append(options["identity"])
-
-    started: list[object] = []
     monkeypatch.setattr(getpass, "getuser", nobody)
-    monkeypatch.setattr(kopf, "operator", operator)
-    monkeypatch.setattr(run.handlers, "make_registry", lambda *_: kopf.OperatorRegistry())
-    await run._work(settings_from(ENVIRONMENT), None, None, asyncio.Event())  # type: ignore[arg-type]
-    assert started == ["kvoperator-1"]
+    async with running_operator(kube := Kube(), monkeypatch):
+        await kube.kopf_watches.get()
 
 
-class Kube(FakeKube):
-    """Refuses to list the objects of a deleted namespace, because the operator has no Role there."""
-
-    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
-        if namespace == "gone":
-            raise KubeRefusedError(f"{resource.plural} is forbidden", code=403)
-        return await super().list_all(resource, namespace, labels)
-
-    async def close(self) -> None:
-        pass
+async def test_after_an_error_kopf_watches_again_and_leaves_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = asyncio.all_tasks()
+    async with running_operator(kube := Kube(), monkeypatch):
+        for _ in range(3):
+            await kube.kopf_watches.get()
+    await asyncio.gather(*asyncio.all_tasks() - before, return_exceptions=True)
 
 
 async def test_the_operator_serves_existing_clusters_although_another_namespace_is_gone(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    kube = Kube(time.time)
+    kube = Kube()
     manifest = {"apiVersion": CLUSTERS.api_version, "kind": CLUSTERS.kind, "spec": {}}
     kube.put(CLUSTERS, {**manifest, "metadata": {"name": "demo", "namespace": "apps"}})
-    watched: list[object] = []
-
-    async def log_in() -> None:
-        pass
-
-    async def operator(*, namespaces: object, **_: Any) -> None:
-        """Like kopf after its watch has failed: it reports no object."""
-        watched.append(namespaces)
-        async with asyncio.timeout(60):
-            while "status" not in (kube.find(CLUSTERS, "apps", "demo") or {}):
-                await asyncio.sleep(0.01)
-
-    monkeypatch.setattr(run, "log_in", log_in)
-    monkeypatch.setattr(run, "KubeClient", lambda _configuration: kube)
-    monkeypatch.setattr(kopf, "operator", operator)
-    monkeypatch.setattr(run.handlers, "make_registry", lambda *_: None)
-    environment = {"KVOPERATOR_WATCH_NAMESPACES": "apps,gone", "KVOPERATOR_HTTP_PORT": "0"}
-    assert await run.run(settings_from({**ENVIRONMENT, **environment})) == 0
-    assert watched == [("apps",)]
+    async with running_operator(kube, monkeypatch):
+        while "status" not in (kube.find(CLUSTERS, "apps", "demo") or {}):
+            assert await kube.kopf_watches.get() == CLUSTERS.path("apps")
