@@ -24,7 +24,7 @@ from kvoperator.model import names
 from kvoperator.model.snapshot import parse_snapshot_spec
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import to_timestamp
-from kvtest.operator_admin import spend_day
+from kvtest.operator_admin import Administrator, recover, spend_day
 from kvtest.operator_world import NAME, NAMESPACE, Member, World
 
 
@@ -1010,6 +1010,27 @@ async def test_a_voter_added_by_hand_to_a_single_member_costs_no_data() -> None:
     await turns(world, 3)
     await world.settle()
     assert identities(world) == before
+
+
+async def test_two_of_three_members_can_be_recovered_from_if_a_voter_was_added_by_hand() -> None:
+    administrator = Administrator(world := await settled())
+    administrator.act("replace a member in the wrong order")
+    await turns(world, 3)
+    assert not world.has_quorum()
+    await recover(administrator)
+
+
+async def test_no_member_is_given_up_while_all_run_but_can_not_reach_each_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = await settled()
+    assert world.cluster is not None
+    pods, world.cluster.leader = pod_uids(world), None
+    monkeypatch.setattr(world, "elect", lambda: None)
+    await turns(world, 90)
+    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
+    await turns(world, 10)
+    assert pod_uids(world) == pods
 
 
 async def test_a_member_that_somebody_replaced_as_in_etcd_gets_a_new_volume() -> None:

@@ -90,12 +90,16 @@ def take_recover_request(context: Context) -> Decision | None:
 
 
 def _is_outvoted(context: Context) -> bool:
-    """Whether the only known member has no leader, so that it needs the votes of unknown members.
+    """Whether the members that are left have no leader, so that they need the votes of unknown members.
 
-    Like etcd, a single member accepts any voter that somebody adds by hand.
+    A voter that somebody adds by hand counts for the quorum even if it never starts. It stops a single member
+    at once, and three members when one of them is lost.
     """
     known, answers = context.observed.status.member_ids, context.observed.statuses
-    return len(known) == 1 and any(n in known and one.leader_id is None for n, one in answers.items())
+    leaderless = {n for n, one in answers.items() if n in known and one.leader_id is None}
+    ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
+    # If none of several members is lost, the network between them is at fault, and a recovery can't help.
+    return bool(leaderless) and ready <= leaderless and (len(known) == 1 or len(leaderless) < len(known))
 
 
 def _can_choose_again(context: Context, begun: Operation) -> bool:
@@ -104,7 +108,7 @@ def _can_choose_again(context: Context, begun: Operation) -> bool:
     All volumes are still there: they are deleted only after the chosen member has served alone.
     """
     if begun.step is Step.RESTART_POD:
-        return _is_outvoted(context)
+        return len(context.observed.status.member_ids) == 1 and _is_outvoted(context)
     pod = context.observed.pod(begun.ordinal)
     return begun.step is Step.START_POD and (pod is None or not pod.is_running)
 

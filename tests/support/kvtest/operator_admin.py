@@ -278,6 +278,21 @@ class Administrator:
         self.world.cluster.members[member_id].is_learner = not is_voter
         return f"etcdctl member add {'' if is_voter else '--learner '}--peer-urls={url}"
 
+    def _replace_in_wrong_order(self) -> str:
+        """Add a voter that never starts, then destroy the member that it should replace."""
+        world, pod = self.world, self._any(PODS)
+        claim = world.claim_of(pod) if pod is not None else None
+        ids = {one.id for one in self._members()}
+        if pod is None or claim is None or not ids or not world.can_lose(claim):
+            return ""
+        if not ids <= world.healthy_ids() & world.intact_ids():
+            return ""
+        member_id = world.add_learner("http://10.0.1.1:2380")
+        world.cluster.members[member_id].is_learner = False
+        world.kube.mark_deleted(CLAIMS, claim)
+        world.kube.mark_deleted(PODS, pod)
+        return f"etcdctl member add, then deletes {pod['metadata']['name']} and its volume"
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -308,6 +323,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "update a member": Administrator._update_member,
     "remove a member": Administrator._remove_member,
     "add a member": Administrator._add_member,
+    "replace a member in the wrong order": Administrator._replace_in_wrong_order,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
