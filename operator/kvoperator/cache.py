@@ -75,6 +75,8 @@ _MAX_ABSENCE_S: Final = 10.0
 _REMEMBERED_DELETIONS: Final = 1000
 """Far more than the operator deletes of one type while a watch lags."""
 
+_IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
+
 Key = tuple[str, str]
 """Namespace and name."""
 
@@ -183,7 +185,10 @@ class Feed:
 
     async def get(self, key: Key) -> Manifest | None:
         await self._refresh([key])
-        return self._objects.get(key)
+        found = self._objects.get(key)
+        if found is not None and "kind" not in found:  # `_trim` has kept only its identity
+            return await self._kube.get(self._resource, *key)
+        return found
 
     async def list(self, namespace: str, labels: Labels, stem: str) -> list[Manifest]:
         await self._refresh(
@@ -202,7 +207,7 @@ class Feed:
         # If the watch has passed this version, it has reported this state, and perhaps the object's deletion.
         if version > max(self._version, _version(self._objects.get(key))):
             if has_labels(obj, self.labels):
-                self._objects[key] = _without_managers(obj)
+                self._objects[key] = _trim(obj)
             else:
                 self._objects.remove(key)  # the watch doesn't report it, so a copy would never change
 
@@ -232,10 +237,10 @@ class Feed:
 
     async def _list(self) -> None:
         known = set(self._deleted)
-        items, version = await self._kube.list_all(self._resource, self._namespace, self.labels)
+        items, version = await self._kube.list_all(self._resource, self._namespace, self.labels, _trim)
         # These objects were gone before the list was made, so neither it nor later events show them.
         self._deleted = deque((uid for uid in self._deleted if uid not in known), _REMEMBERED_DELETIONS)
-        listed = {_key(obj): _without_managers(obj) for obj in items if _uid(obj) not in self._deleted}
+        listed = {_key(obj): obj for obj in items if _uid(obj) not in self._deleted}
         before = self._objects
         # If the API server's store was restored from a backup, versions are lower than before.
         if version >= self._version:
@@ -260,7 +265,7 @@ class Feed:
                 self._objects.remove(key)
                 self._notify(before, None)
         elif version > _version(before) and uid not in self._deleted:
-            self._objects[key] = _without_managers(obj)
+            self._objects[key] = _trim(obj)
             self._notify(before, self._objects[key])
 
     def _notify(self, before: Manifest | None, after: Manifest | None) -> None:
@@ -495,8 +500,11 @@ def _version(obj: Manifest | None) -> int:
     return int(obj["metadata"]["resourceVersion"]) if obj is not None else 0
 
 
-def _without_managers(obj: Manifest) -> Manifest:
-    """The object without ``managedFields``, which take half of its memory."""
+def _trim(obj: Manifest) -> Manifest:
+    """What the cache keeps of an object. ``managedFields`` would take half of its memory."""
+    if obj["kind"] == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
+        # Other programs may have tens of thousands of claims. It is enough to know that they exist.
+        return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
     return {**obj, "metadata": {key: one for key, one in obj["metadata"].items() if key != "managedFields"}}
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from kvoperator.cache import Cache
 from kvoperator.clients.kube import (
+    CLAIMS,
     CLUSTERS,
     NETWORK_POLICIES,
     PODS,
@@ -17,6 +18,7 @@ from kvoperator.clients.kube import (
     Listing,
     Manifest,
     ResourceType,
+    Trim,
 )
 from kvoperator.errors import KubeConflictError, KubeRefusedError, KubeUnavailableError
 from kvtest.fake_kube import FakeKube, Mixed
@@ -247,10 +249,12 @@ async def test_a_namespace_without_a_role_does_not_keep_the_operator_from_servin
     class Kube(FakeKube):
         """Refuses what one namespace's Role doesn't allow, and at first everything in the other one too."""
 
-        async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
+        async def list_all(
+            self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
+        ) -> Listing:
             if (namespace == "gone" and resource not in served) or next(refused, None) is not None:
                 raise KubeRefusedError(f"{resource.plural} is forbidden", code=403)
-            return await super().list_all(resource, namespace, labels)
+            return await super().list_all(resource, namespace, labels, trim)
 
     cache = Cache(Kube(lambda: 0.0), ["gone", NAMESPACE])
     following = asyncio.create_task(cache.run())
@@ -261,3 +265,13 @@ async def test_a_namespace_without_a_role_does_not_keep_the_operator_from_servin
     with pytest.raises(KubeRefusedError):
         await cache.list(PODS, "gone")
     following.cancel()
+
+
+async def test_claims_of_other_programs_are_not_kept_but_can_be_read() -> None:
+    stage = Stage(0)
+    for name in ("listed", "watched"):
+        metadata = {"name": name, "namespace": NAMESPACE, "annotations": {"text": "long text"}}
+        claim = stage.kube.put(CLAIMS, {"apiVersion": "v1", "kind": CLAIMS.kind, "metadata": metadata})
+        await stage.catch_up()
+        assert await stage.cache.get(CLAIMS, NAMESPACE, name) == claim
+    assert "long text" not in repr(vars(stage.cache.feeds[CLAIMS, None]))

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import test_utils, web
 from kvoperator import run
-from kvoperator.clients.kube import CLUSTERS, Labels, Listing, ResourceType
+from kvoperator.clients.kube import CLUSTERS, Labels, Listing, ResourceType, Trim
 from kvoperator.clients.login import Configuration
 from kvoperator.errors import KubeRefusedError
 from kvoperator.model.names import API_VERSION, GROUP, VERSION
@@ -40,10 +40,12 @@ class Kube(FakeKube):
         super().__init__(time.time)
         self.kopf_watches: asyncio.Queue[str] = asyncio.Queue()
 
-    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
+    async def list_all(
+        self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
+    ) -> Listing:
         if namespace == "gone":
             raise KubeRefusedError(f"{resource.plural} is forbidden", code=403)
-        return await super().list_all(resource, namespace, labels)
+        return await super().list_all(resource, namespace, labels, trim)
 
     async def answer_kopf(self, request: web.BaseRequest) -> web.Response:
         """Show kopf no objects, and end each of its watches with an error."""

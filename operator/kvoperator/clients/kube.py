@@ -6,7 +6,7 @@ operator. `KubeApi` is the interface; tests implement it with a fake API server.
 
 import json
 import random
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 from urllib.parse import quote
@@ -46,6 +46,7 @@ __all__ = [
     "Listing",
     "Manifest",
     "ResourceType",
+    "Trim",
     "WatchableApi",
     "has_labels",
     "resource_of",
@@ -57,6 +58,8 @@ Labels = Mapping[str, str | tuple[str, ...]]
 """Selects the objects that have each label, with this value or one of these values."""
 Listing = tuple[list[Manifest], int]
 """Objects, and the version at which they were read."""
+Trim = Callable[[Manifest], Manifest]
+"""Returns the part of an object that is needed."""
 
 _TIMEOUT_S: Final = 15.0
 _CONNECTIONS: Final = 8
@@ -197,7 +200,11 @@ class KubeApi(KubeReader, Protocol):
 class WatchableApi(KubeApi, Protocol):
     """What a cache needs in addition. A namespace of None stands for all."""
 
-    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing: ...
+    async def list_all(
+        self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
+    ) -> Listing:
+        """List objects. ``trim`` gets each as it arrives, so they are never all in memory in full."""
+        ...
 
     def watch(
         self, resource: ResourceType, namespace: str | None, labels: Labels, since: int
@@ -230,10 +237,15 @@ class KubeClient:
     async def list(
         self, resource: ResourceType, namespace: str, *, labels: Labels | None = None, stem: str = ""
     ) -> list[Manifest]:
-        items, _version = await self.list_all(resource, namespace, labels or {})
-        return [one for one in items if not stem or stem_of(one["metadata"]["name"]) == stem]
+        def trim(obj: Manifest) -> Manifest:
+            return obj if not stem or stem_of(obj["metadata"]["name"]) == stem else {}
 
-    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
+        items, _version = await self.list_all(resource, namespace, labels or {}, trim)
+        return [one for one in items if one]
+
+    async def list_all(
+        self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
+    ) -> Listing:
         items: list[Manifest] = []
         params = {"labelSelector": _selector(labels), "limit": str(_PAGE)}
         if resource.listed_fields:
@@ -242,7 +254,7 @@ class KubeClient:
             page = await self._call("GET", resource.path(namespace), params=params)
             # The API server leaves out the type of listed objects.
             kind = {"apiVersion": resource.api_version, "kind": resource.kind}
-            items.extend({**kind, **item} for item in page.get("items") or ())
+            items.extend(trim({**kind, **item}) for item in page.get("items") or ())
             params["continue"] = page["metadata"].get("continue") or ""
             if not params["continue"]:
                 return items, int(page["metadata"]["resourceVersion"])

@@ -18,6 +18,7 @@ from kvoperator.clients.kube import (
     Listing,
     Manifest,
     ResourceType,
+    Trim,
     has_labels,
     resource_of,
     stem_of,
@@ -87,10 +88,12 @@ class FakeKube:
             if has_labels(obj, labels or {}) and (not stem or stem_of(obj["metadata"]["name"]) == stem)
         ]
 
-    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
+    async def list_all(
+        self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
+    ) -> Listing:
         found = [obj for (plural, _, _), obj in self._objects.items() if plural == resource.plural]
         return [
-            _copy(obj)
+            trim(_copy(obj))
             for obj in found
             if namespace in (None, obj["metadata"]["namespace"]) and has_labels(obj, labels)
         ], self._version

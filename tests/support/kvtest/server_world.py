@@ -24,6 +24,7 @@ from kvoperator.clients.kube import (
     Listing,
     Manifest,
     ResourceType,
+    Trim,
     resource_of,
 )
 from kvoperator.model.status import to_timestamp
@@ -94,8 +95,10 @@ class ServerKube(FakeKube):
         request = self._client.list(resource, namespace, labels=labels, stem=stem)
         return [self._dated(obj) for obj in await self._ask("list", resource, None, request)]
 
-    async def list_all(self, resource: ResourceType, namespace: str | None, labels: Labels) -> Listing:
-        found, version = await self._client.list_all(resource, namespace, labels)
+    async def list_all(
+        self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
+    ) -> Listing:
+        found, version = await self._client.list_all(resource, namespace, labels, trim)
         return [self._dated(obj) for obj in found], version
 
     async def watch(
