@@ -13,6 +13,7 @@ from kvoperator.clients.kube import (
     CLUSTERS,
     PODS,
     KubeApi,
+    Manifest,
     resource_of,
 )
 from kvoperator.clients.member import MemberApi
@@ -81,8 +82,7 @@ async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi 
             )
             return []
         case PatchPod():
-            metadata = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
-            await kube.patch(PODS, namespace, action.name, {"metadata": metadata}, uid=action.uid)
+            await _patch_pod(action, target, kube)
             return []
         case PatchClaim():
             metadata = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
@@ -116,6 +116,21 @@ async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi 
             return [await _change_membership(action, target, members)]
         case _:
             assert_never(action)
+
+
+async def _patch_pod(action: PatchPod, target: Target, kube: KubeApi) -> None:
+    metadata: Manifest = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
+    version = None
+    if action.is_held is not None and (pod := await kube.get(PODS, target.namespace, action.name)):
+        # A patch replaces the whole list of owners, so the pod must not have changed.
+        version = pod["metadata"]["resourceVersion"]
+        owners = [one for one in pod["metadata"].get("ownerReferences") or () if one["kind"] != CLUSTERS.kind]
+        if action.is_held:
+            kind = {"apiVersion": CLUSTERS.api_version, "kind": CLUSTERS.kind}
+            owners.append({**kind, "name": target.name, "uid": target.uid})
+        metadata["ownerReferences"] = owners
+    patch = {"metadata": metadata}
+    await kube.patch(PODS, target.namespace, action.name, patch, uid=action.uid, resource_version=version)
 
 
 async def _change_membership(action: MembershipChange, target: Target, members: MemberApi) -> Event:

@@ -33,7 +33,6 @@ from kvoperator.model.actions import (
     Action,
     ApplyChild,
     BriefAction,
-    DeleteObject,
     MembershipChange,
     PatchClaim,
     PatchPod,
@@ -190,12 +189,7 @@ class ClusterReconciler:
         problem = ""
         if spec is not None:
             has_finalizer = FINALIZER in _finalizers(cluster)
-            is_needed = (
-                spec.when_deleted is Retention.DELETE
-                or (isinstance(current.action, DeleteObject) and current.action.keeps_dependents)
-                # Don't add it now: if the namespace is being deleted, the operator may lose its rights there.
-                or (has_finalizer and _has_orphans(observed))
-            )
+            is_needed = spec.when_deleted is Retention.DELETE
             missing = _missing_annotations(cluster, observed, current.status)
             if self._clock() - memory.annotated_s < _PATCH_AGAIN_S:
                 missing = {}
@@ -503,6 +497,7 @@ def _with_labels(pod: ObservedPod, action: PatchPod) -> ObservedPod:
         pod,
         role=action.labels.get(names.LABEL_ROLE, pod.role),
         is_selected=True,
+        is_held=pod.is_held if action.is_held is None else action.is_held,
         initial_state=action.annotations.get(names.ANNOTATION_INITIAL_STATE, pod.initial_state),
     )
 
@@ -540,12 +535,6 @@ def _missing_annotations(cluster: Manifest, observed: Observed, status: ClusterS
         wanted[names.ANNOTATION_DEFAULT_IMAGE] = status.images.node
     present = cluster["metadata"].get("annotations") or {}
     return {name: value for name, value in wanted.items() if present.get(name) != value}
-
-
-def _has_orphans(observed: Observed) -> bool:
-    """Whether pods have no StatefulSet. Kubernetes doesn't delete them together with the KVCluster."""
-    workload = observed.workload
-    return bool(observed.pods) and (workload is None or workload.is_terminating)
 
 
 def _is_deleted(cluster: Manifest) -> bool:

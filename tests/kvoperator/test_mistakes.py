@@ -888,6 +888,17 @@ async def test_the_deletion_of_a_namespace_never_waits_for_the_operator() -> Non
     assert not the_cluster(world)["metadata"].get("finalizers")
 
 
+async def test_a_deletion_needs_no_operator_while_the_stateful_set_is_replaced() -> None:
+    world = await settled()
+    world.change_spec({"storage": {"size": "2Gi"}})
+    while world.kube.find(STATEFUL_SETS, NAMESPACE, NAME) is not None:
+        await world.operator_pass()
+    world.kube.mark_deleted(CLUSTERS, the_cluster(world))
+    world.run_controllers()
+    assert world.kube.find(CLUSTERS, NAMESPACE, NAME) is None
+    assert not pod_uids(world)
+
+
 async def test_a_missing_secret_of_the_members_is_named() -> None:
     world = World(5)
 

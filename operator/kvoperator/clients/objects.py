@@ -65,6 +65,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
     # The node controller sets these when the kubelet has stopped reporting.
     is_silent = ready.get("status") == "Unknown" or ready.get("reason") == "NodeNotReady"
     is_overdue = is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
+    owners = {one.get("kind") for one in metadata.get("ownerReferences") or ()}
     return ObservedPod(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -74,6 +75,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_ready=is_ready,
         is_terminating=is_terminating,
         is_running="running" in state,
+        is_held="KVCluster" in owners,
+        is_orphan="StatefulSet" not in owners,
         waiting_reason=reason,
         last_exit=container_exit(container),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),

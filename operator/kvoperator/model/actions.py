@@ -72,6 +72,8 @@ class PatchPod:
     uid: str
     labels: Mapping[str, str]
     annotations: Mapping[str, str]
+    is_held: bool | None = None
+    """Whether the KVCluster is to be one of the pod's owners; None changes nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -86,6 +86,10 @@ class ObservedPod:
     is_terminating: bool = False
     is_running: bool = False
     """The kubelet last reported that the member's container runs."""
+    is_held: bool = False
+    """The KVCluster is one of its owners."""
+    is_orphan: bool = False
+    """No StatefulSet owns it."""
     waiting_reason: str | None = None
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None

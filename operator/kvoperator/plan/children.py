@@ -16,6 +16,7 @@ from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, Role, 
 from kvoperator.model.status import parse_id
 from kvoperator.plan.bootstrap import record_cluster_id
 from kvoperator.plan.decision import Context, Decision, act, wait
+from kvoperator.plan.storage import is_template_outdated
 
 __all__ = [
     "adopt_volumes",
@@ -245,7 +246,7 @@ def apply_client_service(context: Context) -> Decision | None:
 
 
 def label_pods(context: Context) -> Decision | None:
-    """Set labels and annotations that differ from pod to pod, and restore labels that somebody removed."""
+    """Set the metadata that the pod template can't provide, and restore labels that somebody removed."""
     observed = context.observed
     is_founded = observed.status.cluster_id is not None
     for pod in observed.pods:
@@ -262,9 +263,12 @@ def label_pods(context: Context) -> Decision | None:
                 labels[names.LABEL_ROLE] = role.value
         if is_founded and pod.initial_state != STATE_EXISTING:
             annotations = _existing_annotations(context)
-        if labels or annotations:
+        # While the StatefulSet is replaced, a pod needs another owner, or it would outlive a deleted cluster.
+        needs_owner = is_template_outdated(context) or (pod.is_held and pod.is_orphan)
+        is_held = None if needs_owner == pod.is_held else needs_owner
+        if labels or annotations or is_held is not None:
             return act(
-                PatchPod(name=pod.name, uid=pod.uid, labels=labels, annotations=annotations),
+                PatchPod(name=pod.name, uid=pod.uid, labels=labels, annotations=annotations, is_held=is_held),
                 f"labelling pod {pod.name}",
             )
     return None

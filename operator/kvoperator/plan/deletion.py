@@ -22,7 +22,7 @@ def plan_deletion(spec: ClusterSpec | None, observed: Observed) -> Action | None
         # After `kubectl delete --cascade=orphan`, the members keep running, so they need their volumes.
         return None
     if workload is None or workload.is_terminating:
-        # If the StatefulSet was being replaced, the pods have no owner, and Kubernetes doesn't delete them.
+        # Without a StatefulSet, the pods may have no owner. Kubernetes doesn't delete them then.
         # Pods on other volumes belong to a former cluster, and may still serve.
         own = {claim.ordinal for claim in observed.claims if claim.cluster_uid == observed.uid}
         for pod in observed.pods:

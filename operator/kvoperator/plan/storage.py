@@ -9,7 +9,7 @@ from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.plan.decision import Context, Decision, act
 
-__all__ = ["replace_template", "resize_volumes", "size_of_new"]
+__all__ = ["is_template_outdated", "replace_template", "resize_volumes", "size_of_new"]
 
 
 def size_of_new(spec: ClusterSpec, observed: Observed) -> str:
@@ -19,6 +19,14 @@ def size_of_new(spec: ClusterSpec, observed: Observed) -> str:
     return spec.storage_size if spec.storage_bytes >= largest else quantity_text(largest)
 
 
+def is_template_outdated(context: Context) -> bool:
+    workload = context.observed.workload
+    if workload is None:
+        return False
+    size, largest = workload.claim_size or "0", size_of_new(context.spec, context.observed)
+    return not context.spec.storage_bytes <= parse_quantity(size) <= parse_quantity(largest)
+
+
 def replace_template(context: Context) -> Decision | None:
     """Delete the StatefulSet if the size in its claim template is no longer right.
 
@@ -26,10 +34,7 @@ def replace_template(context: Context) -> Decision | None:
     a new one, which takes them over.
     """
     workload = context.observed.workload
-    if workload is None:
-        return None
-    size = parse_quantity(workload.claim_size or "0")
-    if context.spec.storage_bytes <= size <= parse_quantity(size_of_new(context.spec, context.observed)):
+    if workload is None or not is_template_outdated(context):
         return None
     action = DeleteObject(
         kind="StatefulSet", name=context.observed.name, uid=workload.uid, keeps_dependents=True

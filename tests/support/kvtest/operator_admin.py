@@ -187,6 +187,14 @@ class Administrator:
             lambda one: one["metadata"].setdefault("annotations", {}).update({name: value}),
         )
 
+    def _resize(self) -> str:
+        """Ask for another volume size. For a larger one, the operator replaces the StatefulSet."""
+        size = f"{self.random.randint(1, 9)}Gi"
+        self.world.kube.update(
+            CLUSTERS, self._cluster(), lambda one: one["spec"]["storage"].update(size=size)
+        )
+        return f"sets storage.size to {size}"
+
     def _restore_status(self) -> str:
         """Restore an older status or none, as a backup tool might."""
         live = self._cluster()
@@ -198,7 +206,7 @@ class Administrator:
     def _recreate_cluster(self) -> str:
         """Delete the KVCluster. Apply its manifest again, or restore a backup of all objects."""
         live = self._cluster()
-        if self.random.random() < 0.5 or live["metadata"].get("finalizers"):
+        if self.random.random() < 0.5:
             return ""
         self._old_status = None
         self.world.kube.remove(CLUSTERS, live)
@@ -318,6 +326,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "edit a claim": Administrator._edit_claim,
     "delete a claim": Administrator._delete_claim,
     "edit a Service": Administrator._edit_service,
+    "resize the volumes": Administrator._resize,
     "restore an old status": Administrator._restore_status,
     "recreate the KVCluster": Administrator._recreate_cluster,
     "update a member": Administrator._update_member,

@@ -503,7 +503,7 @@ class World:
                         "namespace": NAMESPACE,
                         "labels": dict(template["metadata"]["labels"]),
                         "annotations": dict(template["metadata"]["annotations"]),
-                        "ownerReferences": [{"uid": workload["metadata"]["uid"]}],
+                        "ownerReferences": [{"kind": "StatefulSet", "uid": workload["metadata"]["uid"]}],
                     },
                     "spec": {
                         "containers": template["spec"]["containers"],
@@ -519,17 +519,22 @@ class World:
     def _is_owned(self, workload: Manifest | None, pod: Manifest) -> bool:
         """Whether the pod belongs to the StatefulSet, after adopting or releasing it by its labels.
 
-        Deletes the pod if its owner is gone.
+        Deletes the pod if all its owners are gone.
         """
-        owner = next((one["uid"] for one in pod["metadata"].get("ownerReferences") or ()), None)
-        if workload is None or owner not in (None, workload["metadata"]["uid"]):
-            if owner is not None:
-                self.kube.mark_deleted(PODS, pod)
+        live = {
+            one["metadata"]["uid"] for one in (workload, self.kube.find(CLUSTERS, NAMESPACE, NAME)) if one
+        }
+        before = pod["metadata"].get("ownerReferences") or []
+        if before and not any(one["uid"] in live for one in before):
+            self.kube.mark_deleted(PODS, pod)
+            return False
+        if workload is None:
             return False
         selector = workload["spec"]["selector"]["matchLabels"]
         is_selected = selector.items() <= (pod["metadata"].get("labels") or {}).items()
-        owners = [{"uid": workload["metadata"]["uid"]}] if is_selected else []
-        if (owner is not None) != is_selected:
+        owners = [{"kind": "StatefulSet", "uid": workload["metadata"]["uid"]}] if is_selected else []
+        owners += [one for one in before if one.get("kind") == CLUSTERS.kind and one["uid"] in live]
+        if owners != before:
             self.kube.update(PODS, pod, lambda one: one["metadata"].update(ownerReferences=owners))
         return is_selected
 
