@@ -156,6 +156,8 @@ async def _run_kopf(
     try:
         await _until_stopped(asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED), stop)
     finally:
+        # When one of its watches fails, kopf leaves the others running.
+        tasks = [*tasks, *(one for one in asyncio.all_tasks() if one.get_name().startswith("watcher for "))]
         for task in tasks:
             task.cancel()
         for result in await asyncio.gather(*tasks, return_exceptions=True):

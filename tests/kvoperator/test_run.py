@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import test_utils, web
 from kvoperator import run
-from kvoperator.clients.kube import CLUSTERS, Labels, Listing, ResourceType, Trim
+from kvoperator.clients.kube import CLUSTERS, SNAPSHOTS, Labels, Listing, ResourceType, Trim
 from kvoperator.clients.login import Configuration
 from kvoperator.errors import KubeRefusedError
 from kvoperator.model.names import API_VERSION, GROUP, VERSION
@@ -25,11 +25,14 @@ ENVIRONMENT = {
     "POD_NAME": "kvoperator-1",
 }
 VERSIONS = {"preferredVersion": {"version": VERSION}, "versions": [{"version": VERSION}]}
-TYPE = {"name": CLUSTERS.plural, "kind": CLUSTERS.kind, "singularName": "", "namespaced": True}
+TYPE = {"singularName": "", "namespaced": True, "verbs": ["list", "watch", "patch"]}
 ANSWERS = {
-    "/api": {"versions": []},
+    "/api": {"versions": ["v1"]},
+    "/api/v1": {"resources": [{**TYPE, "name": "namespaces", "kind": "Namespace"}]},
     "/apis": {"groups": [{"name": GROUP, **VERSIONS}]},
-    f"/apis/{API_VERSION}": {"resources": [{**TYPE, "verbs": ["list", "watch", "patch"]}]},
+    f"/apis/{API_VERSION}": {
+        "resources": [{**TYPE, "name": one.plural, "kind": one.kind} for one in (CLUSTERS, SNAPSHOTS)]
+    },
 }
 
 
@@ -48,9 +51,11 @@ class Kube(FakeKube):
         return await super().list_all(resource, namespace, labels, trim)
 
     async def answer_kopf(self, request: web.BaseRequest) -> web.Response:
-        """Show kopf no objects, and end each of its watches with an error."""
+        """Show kopf no objects, and end each watch of KVClusters with an error."""
         if "watch" not in request.query:
             return web.json_response(ANSWERS.get(request.path, {"items": []}))
+        if request.path.endswith(SNAPSHOTS.plural):
+            await asyncio.Event().wait()
         self.kopf_watches.put_nowait(request.path)
         return web.json_response({"type": "ERROR", "object": {"code": 500}})
 
