@@ -98,8 +98,8 @@ def _is_outvoted(context: Context) -> bool:
     known, answers = context.observed.status.member_ids, context.observed.statuses
     leaderless = {n for n, one in answers.items() if n in known and one.leader_id is None}
     ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
-    # If none of several members is lost, the network between them is at fault, and a recovery can't help.
-    return bool(leaderless) and ready <= leaderless and (len(known) == 1 or len(leaderless) < len(known))
+    # If three or more members are known and all answer, the network between them is at fault.
+    return bool(leaderless) and ready <= leaderless and len(leaderless) < max(len(known), 3)
 
 
 def _can_choose_again(context: Context, begun: Operation) -> bool:
