@@ -1031,6 +1031,21 @@ async def test_two_of_three_members_can_be_recovered_from_if_a_voter_was_added_b
     await recover(administrator)
 
 
+@pytest.mark.parametrize("passes", range(6))
+async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway(passes: int) -> None:
+    administrator = Administrator(world := await settled())
+    assert world.cluster is not None
+    administrator.act("replace a member in the wrong order")
+    await turns(world, 10, seconds=10)
+    assert administrator.follow_advice()
+    while not world.cluster.given_up:
+        await turns(world, 1)
+    await turns(world, passes)
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
+    scale_stateful_set(world, 3)
+    await world.settle()
+
+
 async def test_no_member_is_given_up_while_all_run_but_can_not_reach_each_other(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

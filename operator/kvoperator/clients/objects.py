@@ -189,6 +189,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         claim_size=str((claim.get("resources") or {}).get("requests", {}).get("storage", "")),
         storage_class=claim.get("storageClassName"),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
+        forced_member=template.get(names.ANNOTATION_FORCED_MEMBER, ""),
         has_tls="=https://" in initial_cluster if initial_cluster else None,
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
         is_terminating="deletionTimestamp" in metadata,

@@ -144,6 +144,8 @@ class ObservedWorkload:
     created_s: float = 0.0
     storage_class: str | None = None
     initial_state: str | None = None
+    forced_member: str = ""
+    """During a recovery, the only member that the pod template allows to start."""
     has_tls: bool | None = None
     """Whether the members use TLS. None if the StatefulSet doesn't show it."""
     restarted_at: str | None = None

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.model.actions import DeleteClaim, DeletePod
-from kvoperator.model.names import ANNOTATION_RECOVER_FROM, pod_name
+from kvoperator.model.names import ANNOTATION_RECOVER_FROM, ordinal_of, pod_name
 from kvoperator.model.observed import Membership, Observed, ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 from kvoperator.plan.decision import (
@@ -30,7 +30,7 @@ from kvoperator.plan.quorum import quorum_of
 from kvoperator.plan.request import accept, refuse, request_of, under_way
 from kvoperator.plan.view import Health
 
-__all__ = ["forced_member", "recover", "take_recover_request"]
+__all__ = ["forced_member", "recover", "take_recover_request", "with_forgotten_recovery"]
 
 _REASON: Final = "Recovering"
 
@@ -41,11 +41,34 @@ def forced_member(observed: Observed) -> str:
     if (
         operation is None
         or operation.type is not OperationType.RECOVER
-        or operation.step is not Step.START_POD
+        or operation.step not in (Step.START_POD, Step.DISCARD_VOLUME)
         or _has_quorum_of_several(observed.membership)
     ):
         return ""
     return pod_name(observed.name, operation.ordinal)
+
+
+def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: int) -> Observed:
+    """Put a recovery back into a status that was lost or overwritten. The pod template still shows it.
+
+    Otherwise the members that were given up would start again, and could form a second cluster.
+    """
+    workload, operation = observed.workload, observed.status.operation
+    ordinal = (
+        ordinal_of(observed.name, workload.forced_member)
+        if workload is not None and workload.is_owned
+        else None
+    )
+    if ordinal is None or (operation is not None and operation.type is OperationType.RECOVER):
+        return observed
+    operation = Operation(
+        type=OperationType.RECOVER,
+        ordinal=ordinal,
+        step=Step.START_POD,
+        started_s=int(now_s),
+        deadline_s=int(now_s) + timeout_s,
+    )
+    return replace(observed, status=replace(observed.status, operation=operation))
 
 
 def _has_quorum_of_several(membership: Membership | None) -> bool:
