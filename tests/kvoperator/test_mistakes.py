@@ -1,5 +1,6 @@
 """Manual changes to a healthy cluster. The operator must correct them without losing data."""
 
+from copy import deepcopy
 from math import inf
 from typing import Any
 
@@ -1031,8 +1032,8 @@ async def test_two_of_three_members_can_be_recovered_from_if_a_voter_was_added_b
     await recover(administrator)
 
 
-@pytest.mark.parametrize("passes", range(6))
-async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway(passes: int) -> None:
+async def half_recovered() -> World:
+    """One member has begun to continue alone. Another one still has its volume."""
     administrator = Administrator(world := await settled())
     assert world.cluster is not None
     administrator.act("replace a member in the wrong order")
@@ -1040,10 +1041,27 @@ async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway
     assert administrator.follow_advice()
     while not world.cluster.given_up:
         await turns(world, 1)
+    return world
+
+
+@pytest.mark.parametrize("passes", range(6))
+async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway(passes: int) -> None:
+    world = await half_recovered()
     await turns(world, passes)
     world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
     scale_stateful_set(world, 3)
     await world.settle()
+
+
+async def test_kubectl_rollout_undo_does_not_repeat_a_recovery() -> None:
+    world = await half_recovered()
+    template = deepcopy(next(world.kube.all(STATEFUL_SETS, NAMESPACE))["spec"]["template"])
+    await world.settle()
+    workload = next(world.kube.all(STATEFUL_SETS, NAMESPACE))
+    world.kube.update(STATEFUL_SETS, workload, lambda one: one["spec"].update(template=template))
+    world.processes.clear()
+    await world.operator_pass()
+    assert "operation" not in world.status()
 
 
 async def test_no_member_is_given_up_while_all_run_but_can_not_reach_each_other(

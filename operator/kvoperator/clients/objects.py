@@ -189,9 +189,20 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         claim_size=str((claim.get("resources") or {}).get("requests", {}).get("storage", "")),
         storage_class=claim.get("storageClassName"),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
-        forced_member=template.get(names.ANNOTATION_FORCED_MEMBER, ""),
+        forced_member=_forced_member(stateful_set),
         has_tls="=https://" in initial_cluster if initial_cluster else None,
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
         is_terminating="deletionTimestamp" in metadata,
         is_owned=is_controlled_by(stateful_set, owner_uid),
     )
+
+
+def _forced_member(stateful_set: Mapping[str, Any]) -> str:
+    """The member of a current recovery, if both the annotation and the pod template name it.
+
+    `kubectl rollout undo` can bring back an old template, and `kubectl apply` can leave an old annotation.
+    """
+    name: str = (stateful_set["metadata"].get("annotations") or {}).get(names.ANNOTATION_FORCED_MEMBER, "")
+    containers = stateful_set["spec"]["template"]["spec"]["containers"] if name else ()
+    flag = f"--force-new-cluster-member={name}"
+    return name if any(flag in one.get("args", ()) for one in containers) else ""

@@ -142,8 +142,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
         names.ANNOTATION_INITIAL_CLUSTER: initial_cluster(inputs),
         names.ANNOTATION_INITIAL_STATE: inputs.initial_state,
     }
-    if inputs.forced_member:
-        pod_annotations[names.ANNOTATION_FORCED_MEMBER] = inputs.forced_member
+    recovery = {names.ANNOTATION_FORCED_MEMBER: inputs.forced_member} if inputs.forced_member else {}
     claim: Manifest = {
         "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": inputs.claim_size}},
@@ -158,6 +157,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
                 "name": cluster,
                 "namespace": inputs.namespace,
                 "labels": names.common_labels(cluster, "member"),
+                "annotations": recovery,
                 "ownerReferences": [owner_reference("KVCluster", cluster, inputs.uid)],
             },
             "spec": {
@@ -169,7 +169,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
                 "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
                 "selector": {"matchLabels": names.selector_labels(cluster)},
                 "template": {
-                    "metadata": {"labels": pod_labels, "annotations": pod_annotations},
+                    "metadata": {"labels": pod_labels, "annotations": pod_annotations | recovery},
                     "spec": _pod_spec(inputs),
                 },
                 "volumeClaimTemplates": [
