@@ -48,7 +48,7 @@ def forced_member(observed: Observed) -> str:
     return pod_name(observed.name, operation.ordinal)
 
 
-def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: int) -> Observed:
+def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
     """Put a recovery back into a status that was lost or overwritten. The StatefulSet still shows it.
 
     Otherwise the members that were given up would start again, and could form a second cluster.
