@@ -1053,6 +1053,14 @@ async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway
     await world.settle()
 
 
+async def test_a_learner_added_by_hand_does_not_end_a_recovery() -> None:
+    world = await half_recovered()
+    world.add_learner(names.peer_url(NAME, NAMESPACE, 3, has_tls=False))
+    await turns(world, 2)
+    assert world.status()["operation"]["type"] == "Recover"
+    await recover(Administrator(world))
+
+
 async def test_kubectl_rollout_undo_does_not_repeat_a_recovery() -> None:
     world = await half_recovered()
     template = deepcopy(next(world.kube.all(STATEFUL_SETS, NAMESPACE))["spec"]["template"])

@@ -74,9 +74,10 @@ def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) 
 def _has_quorum_of_several(membership: Membership | None) -> bool:
     """Whether several members have a quorum, so that no member must be given up.
 
-    The quorum has come back, or somebody restored an old status.
+    The quorum has come back, or somebody restored an old status. A learner that somebody adds during the
+    recovery can't start, and doesn't count.
     """
-    return membership is not None and len(membership.members) > 1
+    return membership is not None and sum(one.has_started for one in membership.members) > 1
 
 
 def take_recover_request(context: Context) -> Decision | None:
@@ -209,7 +210,7 @@ def _continue_alone(context: Context) -> Decision:
         return started
     operation = _at(context, Step.START_POD)
     ordinal, name, view = operation.ordinal, context.pod_name(operation.ordinal), context.view
-    if view.membership is not None and len(view.membership.members) == 1 and ordinal in view.by_ordinal:
+    if len(view.voter_ids) == 1 and ordinal in view.by_ordinal:
         return _go_to(context, Step.DISCARD_VOLUME, f"{name} is the only member now")
     pod = context.observed.pod(ordinal)
     detail = pod.message if pod is not None and pod.message else "starting"
