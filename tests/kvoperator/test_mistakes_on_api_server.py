@@ -1,12 +1,11 @@
 """The hostile administrator, with a real API server, StatefulSet controller and garbage collector.
 
-Hypothesis chooses what people do and when. ``make administrator DAYS=100`` tries more.
+Hypothesis chooses the seed and the pauses between acts. ``make administrator DAYS=100`` tries more.
 """
 
 import asyncio
 import os
 from collections.abc import Callable
-from random import Random
 
 import pytest
 from hypothesis import Phase, settings
@@ -15,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from kvoperator.clients.kube import KubeClient
 from kvoperator.clients.login import log_in
 from kvtest.apiserver import ApiServer, running_controllers
-from kvtest.operator_admin import ACTS, Administrator, recover
+from kvtest.operator_admin import Administrator, recover
 from kvtest.operator_world import NAMESPACE
 from kvtest.server_world import CONTROLLERS, ServerWorld
 
@@ -58,22 +57,20 @@ class Day(RuleBasedStateMachine):
             self._has_failed = True
             raise AssertionError("\n".join([repr(error), *world.log[-80:]])) from error
 
-    @rule(name=st.sampled_from(list(ACTS)), seed=SEEDS, turns=st.integers(0, 8))
-    def act(self, name: str, seed: int, turns: int) -> None:
-        self._administrator.random = Random(seed)
-        self._runner.run(self._turns(turns, lambda: self._administrator.act(name)))
-
-    @rule(count=st.sampled_from([1, 10, 100]), turns=st.integers(0, 8))
-    def write(self, count: int, turns: int) -> None:
-        self._runner.run(self._turns(turns, lambda: self._world.commit(count)))
-
-    @rule(replicas=st.sampled_from([1, 3, 5]), turns=st.integers(0, 20))
-    def scale(self, replicas: int, turns: int) -> None:
-        self._runner.run(self._turns(turns, lambda: self._world.set_replicas(replicas)))
-
+    # With a rule for each kind of event, Hypothesis chose very few acts of the administrator.
     @rule(turns=st.integers(0, 8))
-    def break_something(self, turns: int) -> None:
-        self._runner.run(self._turns(turns, self._world.break_something))
+    def act(self, turns: int) -> None:
+        world, random = self._world, self._world.random
+
+        def act() -> None:
+            world.commit(random.choice([1, 10, 100]))
+            if random.random() < 0.15:
+                world.set_replicas(random.choice([1, 3, 5]))
+            if random.random() < 0.15:
+                world.break_something()
+            self._administrator.act()
+
+        self._runner.run(self._turns(turns, act))
 
     def teardown(self) -> None:
         async def end() -> None:
