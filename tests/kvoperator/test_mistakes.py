@@ -1,5 +1,6 @@
 """Manual changes to a healthy cluster. The operator must correct them without losing data."""
 
+from copy import deepcopy
 from math import inf
 from typing import Any
 
@@ -24,7 +25,7 @@ from kvoperator.model import names
 from kvoperator.model.snapshot import parse_snapshot_spec
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import to_timestamp
-from kvtest.operator_admin import spend_day
+from kvtest.operator_admin import Administrator, recover, spend_day
 from kvtest.operator_world import NAME, NAMESPACE, Member, World
 
 
@@ -888,6 +889,17 @@ async def test_the_deletion_of_a_namespace_never_waits_for_the_operator() -> Non
     assert not the_cluster(world)["metadata"].get("finalizers")
 
 
+async def test_a_deletion_needs_no_operator_while_the_stateful_set_is_replaced() -> None:
+    world = await settled()
+    world.change_spec({"storage": {"size": "2Gi"}})
+    while world.kube.find(STATEFUL_SETS, NAMESPACE, NAME) is not None:
+        await world.operator_pass()
+    world.kube.mark_deleted(CLUSTERS, the_cluster(world))
+    world.run_controllers()
+    assert world.kube.find(CLUSTERS, NAMESPACE, NAME) is None
+    assert not pod_uids(world)
+
+
 async def test_a_missing_secret_of_the_members_is_named() -> None:
     world = World(5)
 
@@ -1010,6 +1022,67 @@ async def test_a_voter_added_by_hand_to_a_single_member_costs_no_data() -> None:
     await turns(world, 3)
     await world.settle()
     assert identities(world) == before
+
+
+async def test_two_of_three_members_can_be_recovered_from_if_a_voter_was_added_by_hand() -> None:
+    administrator = Administrator(world := await settled())
+    administrator.act("replace a member in the wrong order")
+    await turns(world, 3)
+    assert not world.has_quorum()
+    await recover(administrator)
+
+
+async def half_recovered() -> World:
+    """One member has begun to continue alone. Another one still has its volume."""
+    administrator = Administrator(world := await settled())
+    assert world.cluster is not None
+    administrator.act("replace a member in the wrong order")
+    await turns(world, 10, seconds=10)
+    assert administrator.follow_advice()
+    while not world.cluster.given_up:
+        await turns(world, 1)
+    return world
+
+
+@pytest.mark.parametrize("passes", range(6))
+async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway(passes: int) -> None:
+    world = await half_recovered()
+    await turns(world, passes)
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
+    scale_stateful_set(world, 3)
+    await world.settle()
+
+
+async def test_a_learner_added_by_hand_does_not_end_a_recovery() -> None:
+    world = await half_recovered()
+    world.add_learner(names.peer_url(NAME, NAMESPACE, 3, has_tls=False))
+    await turns(world, 2)
+    assert world.status()["operation"]["type"] == "Recover"
+    await recover(Administrator(world))
+
+
+async def test_kubectl_rollout_undo_does_not_repeat_a_recovery() -> None:
+    world = await half_recovered()
+    template = deepcopy(next(world.kube.all(STATEFUL_SETS, NAMESPACE))["spec"]["template"])
+    await world.settle()
+    workload = next(world.kube.all(STATEFUL_SETS, NAMESPACE))
+    world.kube.update(STATEFUL_SETS, workload, lambda one: one["spec"].update(template=template))
+    world.processes.clear()
+    await world.operator_pass()
+    assert "operation" not in world.status()
+
+
+async def test_no_member_is_given_up_while_all_run_but_can_not_reach_each_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = await settled()
+    assert world.cluster is not None
+    pods, world.cluster.leader = pod_uids(world), None
+    monkeypatch.setattr(world, "elect", lambda: None)
+    await turns(world, 90)
+    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
+    await turns(world, 10)
+    assert pod_uids(world) == pods
 
 
 async def test_a_member_that_somebody_replaced_as_in_etcd_gets_a_new_volume() -> None:

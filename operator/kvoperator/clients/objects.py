@@ -65,6 +65,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
     # The node controller sets these when the kubelet has stopped reporting.
     is_silent = ready.get("status") == "Unknown" or ready.get("reason") == "NodeNotReady"
     is_overdue = is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
+    owners = {one.get("kind") for one in metadata.get("ownerReferences") or ()}
     return ObservedPod(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -74,6 +75,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_ready=is_ready,
         is_terminating=is_terminating,
         is_running="running" in state,
+        is_held="KVCluster" in owners,
+        is_orphan="StatefulSet" not in owners,
         waiting_reason=reason,
         last_exit=container_exit(container),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
@@ -186,8 +189,20 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         claim_size=str((claim.get("resources") or {}).get("requests", {}).get("storage", "")),
         storage_class=claim.get("storageClassName"),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
+        forced_member=_forced_member(stateful_set),
         has_tls="=https://" in initial_cluster if initial_cluster else None,
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
         is_terminating="deletionTimestamp" in metadata,
         is_owned=is_controlled_by(stateful_set, owner_uid),
     )
+
+
+def _forced_member(stateful_set: Mapping[str, Any]) -> str:
+    """The member of a current recovery, if both the annotation and the pod template name it.
+
+    `kubectl rollout undo` can bring back an old template, and `kubectl apply` can leave an old annotation.
+    """
+    name: str = (stateful_set["metadata"].get("annotations") or {}).get(names.ANNOTATION_FORCED_MEMBER, "")
+    containers = stateful_set["spec"]["template"]["spec"]["containers"] if name else ()
+    flag = f"--force-new-cluster-member={name}"
+    return name if any(flag in one.get("args", ()) for one in containers) else ""

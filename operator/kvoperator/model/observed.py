@@ -86,6 +86,10 @@ class ObservedPod:
     is_terminating: bool = False
     is_running: bool = False
     """The kubelet last reported that the member's container runs."""
+    is_held: bool = False
+    """The KVCluster is one of its owners."""
+    is_orphan: bool = False
+    """No StatefulSet owns it."""
     waiting_reason: str | None = None
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None
@@ -140,6 +144,8 @@ class ObservedWorkload:
     created_s: float = 0.0
     storage_class: str | None = None
     initial_state: str | None = None
+    forced_member: str = ""
+    """During a recovery, the only member that the pod template allows to start."""
     has_tls: bool | None = None
     """Whether the members use TLS. None if the StatefulSet doesn't show it."""
     restarted_at: str | None = None

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.model.actions import DeleteClaim, DeletePod
-from kvoperator.model.names import ANNOTATION_RECOVER_FROM, pod_name
+from kvoperator.model.names import ANNOTATION_RECOVER_FROM, ordinal_of, pod_name
 from kvoperator.model.observed import Membership, Observed, ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 from kvoperator.plan.decision import (
@@ -30,7 +30,7 @@ from kvoperator.plan.quorum import quorum_of
 from kvoperator.plan.request import accept, refuse, request_of, under_way
 from kvoperator.plan.view import Health
 
-__all__ = ["forced_member", "recover", "take_recover_request"]
+__all__ = ["forced_member", "recover", "take_recover_request", "with_forgotten_recovery"]
 
 _REASON: Final = "Recovering"
 
@@ -41,19 +41,43 @@ def forced_member(observed: Observed) -> str:
     if (
         operation is None
         or operation.type is not OperationType.RECOVER
-        or operation.step is not Step.START_POD
+        or operation.step not in (Step.START_POD, Step.DISCARD_VOLUME)
         or _has_quorum_of_several(observed.membership)
     ):
         return ""
     return pod_name(observed.name, operation.ordinal)
 
 
+def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
+    """Put a recovery back into a status that was lost or overwritten. The StatefulSet still shows it.
+
+    Otherwise the members that were given up would start again, and could form a second cluster.
+    """
+    workload, operation = observed.workload, observed.status.operation
+    ordinal = (
+        ordinal_of(observed.name, workload.forced_member)
+        if workload is not None and workload.is_owned
+        else None
+    )
+    if ordinal is None or (operation is not None and operation.type is OperationType.RECOVER):
+        return observed
+    operation = Operation(
+        type=OperationType.RECOVER,
+        ordinal=ordinal,
+        step=Step.START_POD,
+        started_s=int(now_s),
+        deadline_s=int(now_s) + timeout_s,
+    )
+    return replace(observed, status=replace(observed.status, operation=operation))
+
+
 def _has_quorum_of_several(membership: Membership | None) -> bool:
     """Whether several members have a quorum, so that no member must be given up.
 
-    The quorum has come back, or somebody restored an old status.
+    The quorum has come back, or somebody restored an old status. A learner that somebody adds during the
+    recovery can't start, and doesn't count.
     """
-    return membership is not None and len(membership.members) > 1
+    return membership is not None and sum(one.has_started for one in membership.members) > 1
 
 
 def take_recover_request(context: Context) -> Decision | None:
@@ -90,12 +114,16 @@ def take_recover_request(context: Context) -> Decision | None:
 
 
 def _is_outvoted(context: Context) -> bool:
-    """Whether the only known member has no leader, so that it needs the votes of unknown members.
+    """Whether the members that are left have no leader, so that they need the votes of unknown members.
 
-    Like etcd, a single member accepts any voter that somebody adds by hand.
+    A voter that somebody adds by hand counts for the quorum even if it never starts. It stops a single member
+    at once, and three members when one of them is lost.
     """
     known, answers = context.observed.status.member_ids, context.observed.statuses
-    return len(known) == 1 and any(n in known and one.leader_id is None for n, one in answers.items())
+    leaderless = {n for n, one in answers.items() if n in known and one.leader_id is None}
+    ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
+    # If three or more members are known and all answer, the network between them is at fault.
+    return bool(leaderless) and ready <= leaderless and len(leaderless) < max(len(known), 3)
 
 
 def _can_choose_again(context: Context, begun: Operation) -> bool:
@@ -104,7 +132,7 @@ def _can_choose_again(context: Context, begun: Operation) -> bool:
     All volumes are still there: they are deleted only after the chosen member has served alone.
     """
     if begun.step is Step.RESTART_POD:
-        return _is_outvoted(context)
+        return len(context.observed.status.member_ids) == 1 and _is_outvoted(context)
     pod = context.observed.pod(begun.ordinal)
     return begun.step is Step.START_POD and (pod is None or not pod.is_running)
 
@@ -182,7 +210,7 @@ def _continue_alone(context: Context) -> Decision:
         return started
     operation = _at(context, Step.START_POD)
     ordinal, name, view = operation.ordinal, context.pod_name(operation.ordinal), context.view
-    if view.membership is not None and len(view.membership.members) == 1 and ordinal in view.by_ordinal:
+    if len(view.voter_ids) == 1 and ordinal in view.by_ordinal:
         return _go_to(context, Step.DISCARD_VOLUME, f"{name} is the only member now")
     pod = context.observed.pod(ordinal)
     detail = pod.message if pod is not None and pod.message else "starting"

@@ -187,6 +187,14 @@ class Administrator:
             lambda one: one["metadata"].setdefault("annotations", {}).update({name: value}),
         )
 
+    def _resize(self) -> str:
+        """Ask for another volume size. For a larger one, the operator replaces the StatefulSet."""
+        size = f"{self.random.randint(1, 9)}Gi"
+        self.world.kube.update(
+            CLUSTERS, self._cluster(), lambda one: one["spec"]["storage"].update(size=size)
+        )
+        return f"sets storage.size to {size}"
+
     def _restore_status(self) -> str:
         """Restore an older status or none, as a backup tool might."""
         live = self._cluster()
@@ -198,7 +206,7 @@ class Administrator:
     def _recreate_cluster(self) -> str:
         """Delete the KVCluster. Apply its manifest again, or restore a backup of all objects."""
         live = self._cluster()
-        if self.random.random() < 0.5 or live["metadata"].get("finalizers"):
+        if self.random.random() < 0.5:
             return ""
         self._old_status = None
         self.world.kube.remove(CLUSTERS, live)
@@ -278,6 +286,21 @@ class Administrator:
         self.world.cluster.members[member_id].is_learner = not is_voter
         return f"etcdctl member add {'' if is_voter else '--learner '}--peer-urls={url}"
 
+    def _replace_in_wrong_order(self) -> str:
+        """Add a voter that never starts, then destroy the member that it should replace."""
+        world, pod = self.world, self._any(PODS)
+        claim = world.claim_of(pod) if pod is not None else None
+        ids = {one.id for one in self._members()}
+        if pod is None or claim is None or not ids or not world.can_lose(claim):
+            return ""
+        if not ids <= world.healthy_ids() & world.intact_ids():
+            return ""
+        member_id = world.add_learner("http://10.0.1.1:2380")
+        world.cluster.members[member_id].is_learner = False
+        world.kube.mark_deleted(CLAIMS, claim)
+        world.kube.mark_deleted(PODS, pod)
+        return f"etcdctl member add, then deletes {pod['metadata']['name']} and its volume"
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -303,11 +326,13 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "edit a claim": Administrator._edit_claim,
     "delete a claim": Administrator._delete_claim,
     "edit a Service": Administrator._edit_service,
+    "resize the volumes": Administrator._resize,
     "restore an old status": Administrator._restore_status,
     "recreate the KVCluster": Administrator._recreate_cluster,
     "update a member": Administrator._update_member,
     "remove a member": Administrator._remove_member,
     "add a member": Administrator._add_member,
+    "replace a member in the wrong order": Administrator._replace_in_wrong_order,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
