@@ -1053,6 +1053,16 @@ async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway
     await world.settle()
 
 
+@pytest.mark.parametrize("passes", range(6))
+async def test_members_that_were_given_up_stay_away_if_the_kvcluster_is_created_again(passes: int) -> None:
+    administrator = Administrator(world := await half_recovered())
+    await turns(world, passes)
+    uid = the_cluster(world)["metadata"]["uid"]
+    while the_cluster(world)["metadata"]["uid"] == uid:
+        administrator.act("recreate the KVCluster")
+    await recover(administrator)
+
+
 async def test_a_learner_added_by_hand_does_not_end_a_recovery() -> None:
     world = await half_recovered()
     world.add_learner(names.peer_url(NAME, NAMESPACE, 3, has_tls=False))

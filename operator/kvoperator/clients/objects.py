@@ -172,6 +172,7 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         warning=next(filter(None, warnings), ""),
         member_id=MemberId(member_id) if member_id is not None else None,
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,
+        forced_member=annotations.get(names.ANNOTATION_FORCED_MEMBER, ""),
     )
 
 

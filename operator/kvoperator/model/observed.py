@@ -130,6 +130,8 @@ class ObservedClaim:
     """The member that last reported running on this volume."""
     cluster_id: ClusterId | None = None
     """The cluster of that member."""
+    forced_member: str = ""
+    """If a recovery has given this volume up: the member that continues alone."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

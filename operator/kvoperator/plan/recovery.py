@@ -2,7 +2,7 @@
 
 The user names the member in an annotation. The operator then
 
-1. stops all pods, so that the other members can't form the former quorum again;
+1. stops all pods and marks the other volumes, so that their members can't form the former quorum again;
 2. starts the chosen member with ``--force-new-cluster-member``, which removes all others from the membership
    (every volume is kept until the chosen member serves);
 3. stops its pod again, so that the flag can't take effect twice, and deletes all other volumes;
@@ -12,8 +12,8 @@ The user names the member in an annotation. The operator then
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.model.actions import DeleteClaim, DeletePod
-from kvoperator.model.names import ANNOTATION_RECOVER_FROM, ordinal_of, pod_name
+from kvoperator.model.actions import DeleteClaim, DeletePod, PatchClaim
+from kvoperator.model.names import ANNOTATION_FORCED_MEMBER, ANNOTATION_RECOVER_FROM, ordinal_of, pod_name
 from kvoperator.model.observed import Membership, Observed, ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 from kvoperator.plan.decision import (
@@ -49,16 +49,17 @@ def forced_member(observed: Observed) -> str:
 
 
 def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
-    """Put a recovery back into a status that was lost or overwritten. The StatefulSet still shows it.
+    """Put a recovery back into a status that was lost or overwritten.
 
-    Otherwise the members that were given up would start again, and could form a second cluster.
+    Otherwise the members that were given up would start again, and could form a second cluster. The
+    StatefulSet still shows the recovery. If it was deleted with the KVCluster, the volumes do.
     """
     workload, operation = observed.workload, observed.status.operation
-    ordinal = (
-        ordinal_of(observed.name, workload.forced_member)
-        if workload is not None and workload.is_owned
-        else None
-    )
+    chosen = workload.forced_member if workload is not None and workload.is_owned else ""
+    marks = {one.forced_member for one in observed.claims if one.cluster_uid == observed.uid} - {""}
+    if not chosen and len(marks) == 1:
+        chosen = marks.pop()
+    ordinal = ordinal_of(observed.name, chosen)
     if ordinal is None or (operation is not None and operation.type is OperationType.RECOVER):
         return observed
     operation = Operation(
@@ -148,10 +149,14 @@ def recover(context: Context) -> Decision | None:
         return None
     if _has_quorum_of_several(context.view.membership) and operation.step is not Step.RESTART_POD:
         decision = wait("a quorum answers, so no member is given up", reason=_REASON, operation=None)
-        return replace(decision, requeue_after_s=REQUEUE_ACTED_S)
+        return _mark_former(context, "", None) or replace(decision, requeue_after_s=REQUEUE_ACTED_S)
     match operation.step:
         case Step.REQUESTED | Step.STOP_POD:
-            return _stop_all(context, Step.STOP_POD) or _go_to(context, Step.START_POD, "no member runs")
+            return (
+                _stop_all(context, Step.STOP_POD)
+                or _mark_former(context, context.pod_name(operation.ordinal), _at(context, Step.STOP_POD))
+                or _go_to(context, Step.START_POD, "no member runs")
+            )
         case Step.START_POD:
             return _continue_alone(context)
         case Step.DISCARD_VOLUME:
@@ -190,6 +195,17 @@ def _stop_all(context: Context, step: Step) -> Decision | None:
     if context.observed.pods:
         names = ", ".join(pod.name for pod in context.observed.pods)
         return wait(f"waiting for {names} to stop", reason=_REASON, operation=operation)
+    return None
+
+
+def _mark_former(context: Context, chosen: str, operation: Operation | None) -> Decision | None:
+    """Write the chosen member's name on all other volumes. An empty name clears the marks."""
+    for claim in context.observed.claims:
+        mark = "" if context.pod_name(claim.ordinal) == chosen else chosen
+        if claim.cluster_uid == context.observed.uid and claim.forced_member != mark:
+            annotations = {ANNOTATION_FORCED_MEMBER: mark}
+            action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
+            return act(action, f"marking volume claim {claim.name}", reason=_REASON, operation=operation)
     return None
 
 
