@@ -68,12 +68,13 @@ class Compaction:
         puts_before, examined = stats.operations.puts, 0
         turn_begun_s = time.perf_counter()
         while self._delete_slice(records):
-            is_paused = self._state.applier.store.is_paused  # then the slice did nothing
-            examined += 0 if is_paused else records
+            store = self._state.applier.store
+            if not (store.is_paused or store.holds):  # else the slice may have done nothing
+                examined += records
             took_s = time.perf_counter() - turn_begun_s
-            if examined >= RECORDS_PER_PUT * (stats.operations.puts - puts_before):
+            if store.holds or examined >= RECORDS_PER_PUT * (stats.operations.puts - puts_before):
                 await asyncio.sleep(max(pause_s, took_s))
-            elif is_paused or took_s >= CATCH_UP_S:
+            elif store.is_paused or took_s >= CATCH_UP_S:
                 await asyncio.sleep(0)
             else:
                 continue

@@ -4,8 +4,7 @@ LevelDB frees a record's space only when it merges the record's table with the o
 merges a level once that is full, and deletions are too small to fill one.  So without help, a database that
 keeps 0.4 GB of values of 1 kB grows by everything that is written: to 3.2 GB after 3.2 million puts.
 
-The counts are only in memory.  What a restart forgets is freed together with later garbage around it, or by a
-defragmentation.
+The counts are only in memory.  Garbage from before a restart may stay until a defragmentation.
 """
 
 from bisect import bisect_right

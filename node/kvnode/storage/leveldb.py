@@ -84,6 +84,8 @@ _PORTION_BYTES: Final = 256 << 10
 #: A manual compaction covers about this many bytes at a time.
 _COMPACT_BYTES: Final = 64 * _MIB
 _MAX_COMPACT_PARTS: Final = 64
+#: Besides the requested range, LevelDB may rewrite ten more tables.  The Raft log grows meanwhile, too.
+_REWRITE_MARGIN_BYTES: Final = 160 * _MIB
 _FULL_TEXTS: Final = ("No space left on device", "Disk quota exceeded", "File too large")
 _LOCK_TEXTS: Final = ("Resource temporarily unavailable", "already held by process")
 
@@ -535,9 +537,10 @@ class LevelDbEngine(_View):
         for part in parts:
             if self._values.has_reading_before(self._deleted_at):
                 return False
-            for bucket in part.buckets:
-                del self._garbage_bytes[bucket]
-            yield partial(self._rewrite, part)
+            freed: list[int] = []
+            yield partial(self._rewrite, part, freed)
+            for bucket in freed:
+                self._garbage_bytes.pop(bucket, 0)
         if self._deleted_at == deleted_at:
             self._deleted_at = 0
         return bool(parts)
@@ -546,13 +549,14 @@ class LevelDbEngine(_View):
         with self._in_use:
             parts += parts_to_rewrite(garbage_bytes, self._db.approximate_size)
 
-    def _rewrite(self, part: Part) -> None:
+    def _rewrite(self, part: Part, freed: list[int]) -> None:
+        """Rewrite a part if the disk has room for that, and add its buckets to ``freed``."""
         with self._in_use:
-            # LevelDB also writes its memtable, and the rest of the tables at both ends.
-            needed_bytes = self._db.approximate_size(part.start, part.stop) + 3 * self._write_buffer_bytes
+            needed_bytes = self._db.approximate_size(part.start, part.stop) + _REWRITE_MARGIN_BYTES
         # If LevelDB ran out of space, it would refuse all further writes.
         if shutil.disk_usage(self.path).free > needed_bytes:
             self._compact(part.start, part.stop)
+            freed += part.buckets
 
     def _free_values(self) -> Steps[bool]:
         values = self._values
