@@ -5,6 +5,7 @@ into one log entry and pass the quota together, and no member would have enough 
 """
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 from kvnode.api.port import Call
 from kvnode.pb.rpc_pb2 import TxnRequest
-from kvnode.server.errors import TooManyRequestsError
+from kvnode.server.errors import RequestTimeoutError, TooManyRequestsError
 from kvnode.server.proposals import Proposals
 
 __all__ = ["CopyingWrites", "copies_in"]
@@ -33,11 +34,12 @@ def copies_in(request: TxnRequest) -> int:
 
 
 class CopyingWrites:
-    """The writes of one member that copy values, in order of arrival."""
+    """The writes of one member that copy values, in order of arrival.  Each waits for ``timeout_s``."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
         self._copies = 0
-        self._waiting: deque[tuple[Call, int, int, Callable[[_Done], None], _Done]] = deque()
+        self._waiting: deque[tuple[Call, int, int, Callable[[_Done], None], _Done, float]] = deque()
         self._waiting_bytes = 0
 
     def add(
@@ -50,16 +52,18 @@ class CopyingWrites:
         """
         if len(self._waiting) >= Proposals.LIMIT_COUNT or self._waiting_bytes >= Proposals.LIMIT_BYTES:
             raise TooManyRequestsError
-        self._waiting.append((call, copies, size_bytes, propose, done))
+        self._waiting.append((call, copies, size_bytes, propose, done, time.monotonic() + self._timeout_s))
         self._waiting_bytes += size_bytes
         self._go_on(0)
 
     def _go_on(self, finished_copies: int) -> None:
         self._copies -= finished_copies
         while self._waiting and self._copies < LIMIT_COPIES:
-            call, copies, size_bytes, propose, done = self._waiting.popleft()
+            call, copies, size_bytes, propose, done, until_s = self._waiting.popleft()
             self._waiting_bytes -= size_bytes
-            if not call.is_cancelled:
+            if time.monotonic() > until_s:
+                done(RequestTimeoutError())
+            elif not call.is_cancelled:
                 self._copies += copies
                 propose(partial(self._finished, copies, done))
 

@@ -62,7 +62,7 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
-        self._copying = CopyingWrites()
+        self._copying = CopyingWrites(gate.member.config.request_timeout_s)
         self._large = LargeResponses()
         self._max_txn_ops = gate.member.config.max_txn_ops
 

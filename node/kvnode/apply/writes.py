@@ -65,7 +65,7 @@ class KeyWriter:
             if request.prev_kv:
                 previous = store.index.latest(key)
                 if previous:
-                    response.prev_kv.CopyFrom(parse_record(store.record(previous)))
+                    response.prev_kv.CopyFrom(parse_record(store.scanned_record(previous)))
             response.header.revision = store.current_revision + 1
         self.set(key, value, lease)
 
