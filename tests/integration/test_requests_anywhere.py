@@ -147,7 +147,7 @@ async def test_leadership_is_not_moved_to_a_dead_member_and_writes_do_not_wait_f
             for writer in writers:
                 await writer.more(1)
             took_s.append(time.monotonic() - begun_s)
-        # Otherwise each refusal would cost an election timeout, which is a second, without writes.
+        # Attempting the transfer would block writes for an election timeout (1 s).
         assert min(took_s) < 0.8
         await check_kept(client, writers)
 

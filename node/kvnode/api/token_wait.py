@@ -24,7 +24,7 @@ __all__ = ["once_token_is_known", "refusal_of", "waiting_for_token"]
 def waiting_for_token(gate: Gate, method: Method) -> Method:
     """Return the method with these checks in front; while auth is off, they only read a flag.
 
-    In return, unary handlers may raise ``KvError``, and ``DecodeError`` for a request that can't be parsed.
+    The wrapper also turns a unary handler's ``KvError`` or ``DecodeError`` into a gRPC error.
     """
     if isinstance(method, UnaryMethod):
         return method._replace(handler=_unary(gate, method.handler))

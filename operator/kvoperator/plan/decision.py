@@ -156,7 +156,7 @@ def continue_operation(
 ) -> Operation:
     """Move the current operation to ``step``, or start a new operation if the current one is a different one.
 
-    Each step has its own deadline, so a volume that was slow to appear leaves as much time for catching up.
+    Each step has its own deadline, so slow provisioning doesn't shorten the time for catching up.
     """
     now_s = int(context.now_s)
     deadline_s = now_s + context.spec.progress_deadline_s

@@ -109,9 +109,8 @@ def _locate(
 ) -> tuple[dict[int, MemberView], tuple[MemberView, ...]]:
     """Match members to pods; also return the members without a pod.
 
-    A member is identified by its ID. The pod that answers with this ID decides; then the volume marked with
-    it; then the last status. Peer URLs are the last resort, because a URL can change and can be written in
-    many ways.
+    Match by the ID that a pod reports, then by the ID on its volume, then by the last status. Peer URLs are
+    the last resort, because a URL can change and can be written in many ways.
     """
     answers = {
         (ordinal, status.member_id)

@@ -6,6 +6,7 @@ real members. For a failure in this process, it prints a short list of requests 
 
 import argparse
 import asyncio
+import logging
 import os
 import sys
 import tempfile
@@ -133,6 +134,7 @@ def main() -> int:
     options = parser.parse_args()
     count = options.requests // 10 if options.members < 0 else options.members
     print(f"SEED={options.seed}", flush=True)
+    logging.disable(logging.WARNING)  # thousands of refused logins would hide the report
     failed = False
     begun_s = time.monotonic()
     if options.requests:

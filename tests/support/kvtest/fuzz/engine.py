@@ -191,7 +191,7 @@ def _most_memory_bytes() -> int:
 
 
 class Mutator:
-    """Changes inputs piece by piece. One in ten is changed without regard to pieces."""
+    """Mutates the pieces that ``Format.split`` returns. One input in ten is mutated as raw bytes."""
 
     def __init__(
         self, pieces: Format, corpus: list[bytes], max_bytes: int, change: Callable[[bytes, int], bytes]
