@@ -1071,6 +1071,16 @@ async def test_a_learner_added_by_hand_does_not_end_a_recovery() -> None:
     await recover(Administrator(world))
 
 
+async def test_an_old_status_does_not_repeat_a_recovery() -> None:
+    world = await half_recovered()
+    status = deepcopy(world.status())
+    await world.settle()
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status=status))
+    world.processes.clear()
+    await world.operator_pass()
+    assert "operation" not in world.status()
+
+
 async def test_kubectl_rollout_undo_does_not_repeat_a_recovery() -> None:
     world = await half_recovered()
     template = deepcopy(next(world.kube.all(STATEFUL_SETS, NAMESPACE))["spec"]["template"])

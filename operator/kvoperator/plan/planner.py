@@ -129,6 +129,7 @@ def plan(spec: ClusterSpec, observed: Observed, now_s: float) -> Plan:
         # The members' URLs begin with http or https, and the members know each other by them.
         bound = "as it was when the cluster was created; restore a snapshot into a new cluster to change it"
         raise SpecError("spec.tls", "set" if spec.has_tls else "not set", bound)
+    observed = recovery.without_finished_recovery(observed)
     observed = recovery.with_forgotten_recovery(observed, now_s, spec.progress_deadline_s)
     context = _context(spec, observed, now_s)
     decision = next(

@@ -30,7 +30,13 @@ from kvoperator.plan.quorum import quorum_of
 from kvoperator.plan.request import accept, refuse, request_of, under_way
 from kvoperator.plan.view import Health
 
-__all__ = ["forced_member", "recover", "take_recover_request", "with_forgotten_recovery"]
+__all__ = [
+    "forced_member",
+    "recover",
+    "take_recover_request",
+    "with_forgotten_recovery",
+    "without_finished_recovery",
+]
 
 _REASON: Final = "Recovering"
 
@@ -46,6 +52,19 @@ def forced_member(observed: Observed) -> str:
     ):
         return ""
     return pod_name(observed.name, operation.ordinal)
+
+
+def without_finished_recovery(observed: Observed) -> Observed:
+    """Take a recovery out of an old status that somebody has restored, so that it doesn't run a second time.
+
+    It has finished if a member has run on a volume that was created after it began.
+    """
+    operation = observed.status.operation
+    if operation is None or operation.type is not OperationType.RECOVER:
+        return observed
+    if any(one.member_id is not None and one.created_s > operation.started_s for one in observed.claims):
+        return replace(observed, status=replace(observed.status, operation=None))
+    return observed
 
 
 def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
