@@ -307,4 +307,8 @@ class ServerWorld(World):
     def run_kubelet(self, pod: Manifest) -> None:
         if not pod["spec"].get("nodeName"):
             self.kube.bind(pod)
+            # A pod without a node is deleted at once, so it may be gone. Nothing would stop its member then.
+            bound = self.kube.find(PODS, NAMESPACE, pod["metadata"]["name"])
+            if bound is None or bound["metadata"]["uid"] != pod["metadata"]["uid"]:
+                return
         super().run_kubelet(pod)
