@@ -139,21 +139,24 @@ class State:
         begun_s = self._loop.time()
         try:
             await self.thread.run(self.applier.engine.compact_range)
-            await self.free_space()
+            await self.free_space(values_only=True)
         finally:
             self._stats.is_defragmenting = False
             self._stats.defragment_s.observe(self._loop.time() - begun_s)
             self._size_s = -SIZE_AGE_S
 
-    async def free_space(self) -> None:
-        """Give the space of deleted records back to the disk; requests are served meanwhile."""
+    async def free_space(self, *, values_only: bool = False) -> None:
+        """Give the space of deleted records back to the disk; requests are served meanwhile.
+
+        Without ``values_only``, this goes on for as long as any compaction runs.
+        """
         is_done = False
         while not is_done:  # more may be deleted meanwhile
             # The database does not have the references of an open batch yet, so their space would be freed.
             await wait_until(lambda: not self.applier.store.is_paused, math.inf)
             engine = self.applier.engine
             is_done = True
-            with closing(engine.free_space()) as steps:
+            with closing(engine.free_space(values_only=values_only)) as steps:
                 for step in steps:
                     is_done = False
                     if step is None:

@@ -132,8 +132,11 @@ class Engine(ReadView, Protocol):
     def outline(self, key: bytes) -> tuple[bytes, int]:
         """Return a record like ``outlines``, and its whole size; nothing and 0 if there is none."""
 
-    def free_space(self) -> Steps[bool]:
-        """Give the space of some deleted records back, in steps.  Return whether there were any."""
+    def free_space(self, *, values_only: bool = False) -> Steps[bool]:
+        """Give the space of some deleted records back, in steps.  Return whether there were any.
+
+        With ``values_only``, free only large values, which ``compact_range`` doesn't.
+        """
 
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
         """Rewrite a key range without its deleted and overwritten records.  Takes long, but blocks nobody."""

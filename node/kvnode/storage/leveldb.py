@@ -520,9 +520,11 @@ class LevelDbEngine(_View):
             return b"", 0
         return without_value(record) if is_reference(key, record) else (record, len(record))
 
-    def free_space(self) -> Steps[bool]:
+    def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         # The values come first: no batch may be open when that work begins.
         had_values = yield from self._free_values()
+        if values_only:
+            return had_values
         had_garbage = yield from self._free_garbage()
         return had_values or had_garbage
 

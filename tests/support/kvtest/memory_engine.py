@@ -211,7 +211,7 @@ class MemoryEngine(_View):
         record = self.get(key) or b""
         return record, len(record)
 
-    def free_space(self) -> Steps[bool]:
+    def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         yield from ()
         return False
 
