@@ -152,7 +152,7 @@ def test_disk_errors_are_not_treated_as_broken_commands(monkeypatch):
 
     machine = StateMachine()
     machine.put(b"k")
-    monkeypatch.setattr(Store, "record", fail)
+    monkeypatch.setattr(Store, "scanned_record", fail)
     with pytest.raises(StorageCorruptError):
         machine.put(b"k", prev_kv=True)
 
