@@ -7,6 +7,7 @@ import json
 import logging
 import socket
 import ssl
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -56,6 +57,32 @@ class _Answer(NamedTuple):
     allow: str = ""
 
 
+class _SharedMetrics:
+    """Renders the metrics once for all requests that wait.  A thousand renderings would take seconds."""
+
+    #: The pause after a rendering, as a multiple of its duration.
+    PAUSE_TIMES = 5
+
+    def __init__(self, render: Callable[[], bytes]) -> None:
+        self._render = render
+        self._lock = asyncio.Lock()
+        self._text = b""
+        self._rendered_s = self._next_s = 0.0
+
+    async def get(self) -> bytes:
+        """Return metrics that are newer than this call."""
+        asked_s = time.perf_counter()
+        async with self._lock:
+            if self._rendered_s <= asked_s:
+                if (pause_s := self._next_s - time.perf_counter()) > 0:
+                    await asyncio.sleep(pause_s)
+                begun_s = time.thread_time()
+                self._text = self._render()
+                self._rendered_s = time.perf_counter()
+                self._next_s = self._rendered_s + self.PAUSE_TIMES * (time.thread_time() - begun_s)
+            return self._text
+
+
 class HttpServer:
     """Serves probes and metrics on all its addresses, and the gateway on those for clients.
 
@@ -77,7 +104,7 @@ class HttpServer:
         self._access = access if access is not None else AccessRules()
         self._reuse_port = reuse_port
         self._probes: Probes | None = None
-        self._render_metrics: Callable[[], bytes] | None = None
+        self._metrics: _SharedMetrics | None = None
         self._serve_api: Callable[[Exchange, str], Awaitable[None]] | None = None
         self._servers: list[asyncio.Server] = []
         self._connections: set[HttpConnection] = set()
@@ -92,7 +119,7 @@ class HttpServer:
     ) -> None:
         """Answer from this member's state from now on; ``serve_api`` serves the paths under ``/v3/``."""
         self._probes = probes
-        self._render_metrics = render_metrics
+        self._metrics = _SharedMetrics(render_metrics)
         self._serve_api = serve_api
 
     def connection(self, check: CertificateCheck | None = None) -> HttpConnection:
@@ -178,9 +205,9 @@ class HttpServer:
         path = unquote(parts.path)
         query = parse_qs(parts.query, keep_blank_values=True)
         if path == "/metrics":
-            if self._render_metrics is None:
+            if self._metrics is None:
                 return _Answer(503, _STARTING.encode() + b"\n")
-            return _Answer(200, self._render_metrics(), _METRICS)
+            return _Answer(200, await self._metrics.get(), _METRICS)
         if path not in ("/health", "/version") and not path.startswith(("/livez", "/readyz")):
             return _not_found()
         if method != "GET":
