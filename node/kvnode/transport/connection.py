@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import socket
 import ssl
 import sys
@@ -28,12 +27,6 @@ WRITE_HIGH_BYTES = 64 * 2**20
 #: Close a connection whose sent bytes stay unacknowledged for this long.  If a peer's node has vanished and
 #: come back, this member then connects again at once; TCP's retransmission back-off would take minutes.
 USER_TIMEOUT_MS = 5_000
-
-#: Data up to this size, such as the entry of a single write, is sent at once, not at the end of the turn.
-PROMPT_BYTES = 1024
-
-#: If no write was queued for this long, the event loop has at least tried to write its whole queue.
-SETTLED_S = 0.01
 
 _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", 18)
 #: Linux then repeats a lost packet every 0.2 s while few are unacknowledged, instead of doubling the pause
@@ -63,11 +56,6 @@ class PeerConnection:
         self._writable = asyncio.Event()
         self._writable.set()
         self.is_blocked = False
-        #: The socket's descriptor, if frames may be written to it directly; -1 if not, as with TLS.
-        self._descriptor = -1
-        #: Number of writes through the transport, and whether all of them have left the event loop's queue.
-        self._queued_count = 0
-        self._is_settled = True
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport  # type: ignore[assignment]  # uvloop's are not subclasses
@@ -78,8 +66,6 @@ class PeerConnection:
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
                 if sys.platform == "linux":
                     sock.setsockopt(socket.IPPROTO_TCP, _TCP_THIN_LINEAR_TIMEOUTS, 1)
-            if transport.get_extra_info("ssl_object") is None:
-                self._descriptor = sock.fileno()
         if self._on_open is not None:
             self._on_open(self)
 
@@ -130,35 +116,9 @@ class PeerConnection:
         self._writable.set()
 
     def write(self, data: bytes) -> None:
-        """Send encoded frames; does nothing on a closed connection.
-
-        Short data goes to the socket at once.  The event loop would write it only after all other work of its
-        turn, but a commit waits for the followers' disks, and those wait for this data.
-        """
-        if self.is_closed:
-            return
-        if self._descriptor >= 0:
-            if len(data) <= PROMPT_BYTES and self._is_settled and not self.transport.get_write_buffer_size():
-                data = data[self._write_promptly(data) :]
-                if not data:
-                    return
-            self._queued_count += 1
-            if self._is_settled:
-                self._is_settled = False
-                self._settle(0)
-        self.transport.write(data)
-
-    def _write_promptly(self, data: bytes) -> int:
-        """Return how many bytes the socket took.  The transport will notice any error by itself."""
-        try:
-            return os.write(self._descriptor, data)
-        except OSError:
-            return 0
-
-    def _settle(self, queued_count: int) -> None:
-        self._is_settled = queued_count == self._queued_count
-        if not self._is_settled:
-            asyncio.get_running_loop().call_later(SETTLED_S, self._settle, self._queued_count)
+        """Send encoded frames; does nothing on a closed connection."""
+        if not self.is_closed:
+            self.transport.write(data)
 
     async def drained(self) -> None:
         """Wait until the write buffer has room.
