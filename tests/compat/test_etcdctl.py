@@ -68,7 +68,7 @@ CASES: dict[str, list[Step]] = {
         Followed(
             command="watch c/ --prefix --prev-kv --rev={rev_plus_4}",
             then=["put c/a x", "del c/ --prefix"],
-            lines=10,
+            lines=33,
         ),
         Followed(command="watch c/ --prefix -w json", then=["put c/a 1", "del c/ --prefix"], lines=2),
     ],

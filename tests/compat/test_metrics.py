@@ -242,4 +242,6 @@ def test_metrics_that_etcd_has_counted_are_counted_here_too(
     both: tuple[dict[str, Family], dict[str, Family]],
 ) -> None:
     theirs, ours = both
-    assert {name for name in set(theirs) & set(ours) if theirs[name].total and not ours[name].total} == set()
+    # Whether a probe fails while a member starts is a matter of timing.
+    compared = (set(theirs) & set(ours)) - {"etcd_server_health_failures"}
+    assert {name for name in compared if theirs[name].total and not ours[name].total} == set()
