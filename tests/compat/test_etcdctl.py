@@ -87,7 +87,7 @@ CASES: dict[str, list[Step]] = {
             stdin="watch c/i\nwatch c/p --prefix\nwatch c/q c/s --prev-kv\n",
             watchers=3,
             then=["put c/i 1", "put c/path 2", "put c/r 3", "put other 1", "< progress"],
-            lines=10,
+            lines=12,
         )
     ],
     "lease": [
