@@ -12,12 +12,15 @@ import os
 import shutil
 import sys
 import sysconfig
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from setuptools import Command, setup
 from setuptools.command.build_ext import build_ext
 
 NODE = Path("node")
+#: A container may see many more cores than it has memory for compilers.
+MAX_COMPILERS = 8
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
 api/catch_up api/gate api/kv api/watch
@@ -68,6 +71,17 @@ def extensions() -> list:
 
 class BuildExtensions(build_ext):
     """Builds all extensions, or none if one of them fails."""
+
+    def build_extensions(self) -> None:
+        # Nearly all C files belong to one extension, and setuptools would compile them one after another.
+        compile_in_order = self.compiler.compile
+
+        def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
+            return list(pool.map(lambda source: compile_in_order([source], **options)[0], sources))
+
+        with ThreadPoolExecutor(min(os.cpu_count() or 1, MAX_COMPILERS)) as pool:
+            self.compiler.compile = compile_in_parallel
+            super().build_extensions()
 
     def run(self) -> None:
         try:
