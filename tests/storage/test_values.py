@@ -122,6 +122,18 @@ class Member:
         for entry in entries[self.applier.applied_index - entries[0].index + 1 :]:
             self.applier.apply((entry,))
 
+    def load(self, records: list[tuple[bytes, bytes]]) -> None:
+        """Replace the state, as a snapshot does."""
+        self.state.close()
+        shutil.rmtree(self.directory / "state")
+        self.state = LevelDbEngine(self.directory / "state", create=True, log=self.log)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("kvnode.storage.values.LOADED_FILE_BYTES", 20_000)
+            for first in range(0, len(records), 5):
+                self.state.load(records[first : first + 5])
+        self.sync()
+        self.open_applier()
+
     def close(self) -> None:
         self.state.close()
         self.log.close()
@@ -177,7 +189,9 @@ class Model(RuleBasedStateMachine):
     @rule(first=SIZES, second=SIZES, is_there=st.booleans())
     def put_in_a_transaction(self, first: int, second: int, is_there: bool) -> None:
         compare = rpc.Compare(key=b"a", target=rpc.Compare.VERSION, version=0, result=rpc.Compare.EQUAL)
-        branches = [[rpc.RequestOp(request_put=self.put(b"a", size))] for size in (first, second)]
+        branches = [
+            [{"request_put": self.put(key, size)} for key in (b"a", b"b")] for size in (first, second)
+        ]
         self.feed(rpc.TxnRequest(compare=[compare] * is_there, success=branches[0], failure=branches[1]))
 
     @rule(key=KEYS)
@@ -233,12 +247,20 @@ class Model(RuleBasedStateMachine):
         expected.close()
         found.close()
 
-    @precondition(lambda self: self.memory.log)
-    @rule(lost_links=st.integers(0, 7), loses_records=st.booleans(), is_copied=st.booleans())
-    def restart(self, lost_links: int, loses_records: bool, is_copied: bool) -> None:
+    def stop_work(self) -> None:
         self.freeing = None
         while self.views:
             self.finish_reading()
+
+    @rule()
+    def install_a_snapshot(self) -> None:
+        self.stop_work()
+        self.member.load(list(self.memory.engine.iterate()))
+
+    @precondition(lambda self: self.memory.log)
+    @rule(lost_links=st.integers(0, 7), loses_records=st.booleans(), is_copied=st.booleans())
+    def restart(self, lost_links: int, loses_records: bool, is_copied: bool) -> None:
+        self.stop_work()
         self.member.restart(
             self.memory.log, lost_links=lost_links, loses_records=loses_records, is_copied=is_copied
         )
@@ -256,11 +278,14 @@ TestModel = Model.TestCase
 TestModel.settings = settings(max_examples=30, stateful_step_count=40, deadline=None)
 
 
-def test_a_large_value_is_written_once(tmp_path: Path) -> None:
+def test_large_values_of_puts_and_snapshots_stay_out_of_leveldb(tmp_path: Path) -> None:
     member, machine = Member(tmp_path), StateMachine()
+    member.feed(machine.entry(rpc.LeaseGrantRequest(ID=48, TTL=60)))
     for number in range(100):
-        entry = machine.entry(rpc.PutRequest(key=b"%d" % number, value=b"%d" % number * 10_000))
-        member.feed(entry)
+        put = rpc.PutRequest(key=b"%d" % number, value=b"%d" % number * 10_000, lease=48 * (number % 2))
+        member.feed(machine.entry(put))
+        if number == 50:
+            member.load(list(member.state.iterate()))
     member.sync()
     database = sum(file.stat().st_size for file in (tmp_path / "state").iterdir() if file.is_file())
     assert database < 100_000
@@ -311,7 +336,7 @@ def test_the_space_of_compacted_values_is_freed(tmp_path: Path) -> None:
 def test_the_disk_stops_growing_if_the_history_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    """Without a log, large values are in LevelDB too, as after a snapshot."""
+    """Without a log, large values are in LevelDB too."""
     round_bytes = 1 << 20
     monkeypatch.setattr(garbage, "PART_BYTES", round_bytes)
     options = replace(STATE_OPTIONS, write_buffer_bytes=round_bytes // 4)

@@ -34,7 +34,7 @@ __all__ = ["OpenSnapshot", "Snapshots"]
 #: Size of a chunk for a peer: large enough that frames cost next to nothing, small enough that reading one
 #: does not delay anything else.
 PEER_CHUNK_BYTES = 1 << 20
-#: Each chunk takes two turns of the event loop, so with etcd's 32 KiB a busy member would send few MB/s.
+#: Each chunk takes two turns of the event loop, so with etcd's 32 KiB a busy member would send very slowly.
 CLIENT_CHUNK_BYTES = 512 << 10
 #: How often to check whether a long command is done.  A received state can't replace the current one before.
 APPLY_CHECK_S = 0.01

@@ -117,6 +117,9 @@ class Engine(ReadView, Protocol):
             StorageClosedError: An earlier write failed, or the engine is closed.
         """
 
+    def load(self, records: list[tuple[bytes, bytes]]) -> None:
+        """Write the next records of a snapshot to a new database.  Raises as ``write``."""
+
     def sync(self) -> None:
         """Bring every earlier write to stable storage."""
 

@@ -87,7 +87,7 @@ class IndexFileWriter:
         for piece in pieces:
             self._crc = google_crc32c.extend(self._crc, piece)
             parts += (_HEAD.pack(len(piece), self._crc), piece)
-        # One call, because after each this thread has to wait for the GIL.
+        # Write everything at once: this thread has to wait for the GIL after every call.
         self._unsynced_bytes += self._file.write(b"".join(parts))
         if self._unsynced_bytes > _SYNC_BYTES:
             self._sync()

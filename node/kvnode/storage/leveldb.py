@@ -482,6 +482,15 @@ class LevelDbEngine(_View):
         if self.on_write is not None:
             self.on_write(perf_counter() - begun_s)
 
+    def load(self, records: list[tuple[bytes, bytes]]) -> None:
+        batch = self.batch()
+        try:
+            for key, record in self._values.load(records):
+                batch.put(key, record)
+        except OSError as error:
+            raise _mapped(self.path, error) from error
+        self.write(batch)
+
     def sync(self) -> None:
         if self._failure is not None:
             raise StorageClosedError(self.path, f"refuses to write after: {self._failure}")

@@ -106,9 +106,10 @@ def _link_values(source: Path, target: Path) -> None:
 
 def _forget_newest_values(source: Path, target: Path) -> None:
     """Delete the copy of the newest file unless it is a link: the member may have added values since."""
-    names = sorted(os.listdir(target / VALUES)) if (target / VALUES).exists() else []
+    names = os.listdir(target / VALUES) if (target / VALUES).exists() else []
     if names:
-        original, copy = source / VALUES / names[-1], target / VALUES / names[-1]
+        newest = max(names, key=lambda name: name.partition("-")[2])  # by revision
+        original, copy = source / VALUES / newest, target / VALUES / newest
         if original.exists() and not copy.samefile(original):
             copy.unlink()
 

@@ -374,11 +374,7 @@ class SnapshotInstaller:
         """
         records = self._reader.feed(data)
         if records:
-            batch = self._engine.batch()
-            put = batch.put
-            for key, value in records:
-                put(key, value)
-            self._engine.write(batch)
+            self._engine.load(records)
 
     def finish(self) -> SnapshotSummary:
         """Return a summary of what was installed.

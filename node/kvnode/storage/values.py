@@ -13,7 +13,10 @@ system, by punching holes.  If few values are left in a file, they move into Lev
 
 A power failure may lose links that were made since the last ``sync``.  The log still has these segments,
 because it deletes only what a synced state contains, and syncs a segment before it deletes its name.  So
-``ensure`` links them again.
+``restore_link`` links them again.
+
+The values of a snapshot were never in this member's log.  ``load`` writes them to files that are treated like
+segments which the log has deleted.
 """
 
 import ctypes
@@ -30,7 +33,9 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 import google_crc32c
+from google.protobuf.message import DecodeError
 
+from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.steps import Steps
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.engine import Reading
@@ -67,6 +72,10 @@ _MAX_TRIES: Final = 8
 #: Move a file's values into LevelDB once they take less than its size divided by this.
 _SPARSE_PART: Final = 16
 _BLOCK_BYTES: Final = 4096
+#: The files with a snapshot's values are numbered from here on.  No segment gets such a number.
+_FIRST_LOADED: Final = 1 << 60
+#: About how large these files are.  Not ``Final``, so that tests can have small ones.
+LOADED_FILE_BYTES = 32 << 20
 #: How many files one call of ``free`` checks.  The values that it moves take up space twice until the next
 #: call, and the disk may be nearly full.
 _FILES_AT_ONCE: Final = 64
@@ -142,6 +151,8 @@ class ValueFiles:
         self._data = b""
         self._searched = 0
         self._location: Location | None = None
+        #: The main revision of the last value that ``load`` has written.
+        self._loaded_revision = 0
         if os.path.isdir(self._directory):
             # The process that made the last links may have been killed before it synced them.
             self._has_unsynced = True
@@ -229,16 +240,50 @@ class ValueFiles:
                 self._data = b""
                 return record
         path, number, end = self._location
-        newest = self._order[-1].number if self._order else -1
+        newest = self._order[-1].number if self._order and self._order[-1].number < _FIRST_LOADED else -1
         if number < newest or (number > newest and not self._link(path, number, split_revision_key(key)[0])):
             self._data = b""
             return record
         size = len(value)
         self._searched = found + size
         self._order[-1].used_bytes += size
-        offset = end - len(self._data) + found
-        reference = _REFERENCE.pack(0, number, offset, size, google_crc32c.value(value), at)
-        return b"".join((reference, record[:at], record[at + size :]))
+        return _with_reference(record, value, at, number, end - len(self._data) + found)
+
+    def load(self, records: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Write and sync the large values of a snapshot's next records.  Return the records to store."""
+        if not self._can_refer:
+            return records
+        stored = []
+        added: dict[str, list[bytes]] = {}
+        for key, record in records:
+            value, at = _large_value(key, record)
+            if not value:
+                stored.append((key, record))
+                continue
+            file = self._file_to_load(split_revision_key(key)[0])
+            stored.append((key, _with_reference(record, value, at, file.number, file.used_bytes)))
+            file.used_bytes += len(value)
+            added.setdefault(file.path, []).append(value)
+        for path, values in added.items():
+            with open(path, "ab", opener=partial(os.open, mode=0o600)) as opened:
+                opened.write(b"".join(values))
+                opened.flush()
+                os.fdatasync(opened.fileno())
+        return stored
+
+    def _file_to_load(self, revision: int) -> ValueFile:
+        """Return the file for the next value.  All values of a revision must be in the same file."""
+        is_new_revision, self._loaded_revision = revision > self._loaded_revision, revision
+        if not self._order or (is_new_revision and self._order[-1].used_bytes >= LOADED_FILE_BYTES):
+            number = _FIRST_LOADED + len(self._order)
+            self._add(self._new_path(number, revision), number, revision).is_checked = True
+            self._has_unsynced = True
+        return self._order[-1]
+
+    def _new_path(self, number: int, revision: int) -> str:
+        if not self._order:
+            os.makedirs(self._directory, mode=0o700, exist_ok=True)
+        return os.path.join(self._directory, f"{number:016x}-{revision:016x}")
 
     def _find(self, value: bytes) -> int:
         """Return the place of a value in the current entry, or -1 if it is not there."""
@@ -256,10 +301,8 @@ class ValueFiles:
         return at
 
     def _link(self, path: str, number: int, revision: int) -> bool:
-        target = os.path.join(self._directory, f"{number:016x}-{revision:016x}")
         try:
-            if not self._order:
-                os.makedirs(self._directory, mode=0o700, exist_ok=True)
+            target = self._new_path(number, revision)
             os.link(path, target)
         except OSError as error:
             # Other errors are permanent: the log is on another file system, or this one has no links.
@@ -426,6 +469,24 @@ def without_value(record: bytes) -> tuple[bytes, int]:
     # each byte.
     field = at - 1 - (size.bit_length() + 6) // 7
     return record[_REFERENCE_BYTES:field] + record[at:], len(record) - _REFERENCE_BYTES + size
+
+
+def _with_reference(record: bytes, value: bytes, at: int, number: int, offset: int) -> bytes:
+    reference = _REFERENCE.pack(0, number, offset, len(value), google_crc32c.value(value), at)
+    return b"".join((reference, record[:at], record[at + len(value) :]))
+
+
+def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
+    """Return a record's value and where it begins.  The value is empty unless it is large."""
+    if len(record) < LARGE_BYTES or len(key) != _REVISION_KEY_BYTES or not key.startswith(b"r"):
+        return b"", 0
+    try:
+        pair = KeyValue.FromString(record)
+    except DecodeError:
+        return b"", 0  # whoever reads the record reports the damage
+    value = pair.value
+    at = len(record) - KeyValue(lease=pair.lease).ByteSize() - len(value)
+    return (value, at) if len(value) >= LARGE_BYTES and record.startswith(value, at) else (b"", 0)
 
 
 def _measure(file: ValueFile) -> None:

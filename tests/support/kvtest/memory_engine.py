@@ -192,6 +192,12 @@ class MemoryEngine(_View):
         if sync:
             self.sync()
 
+    def load(self, records: list[tuple[bytes, bytes]]) -> None:
+        batch = self.batch()
+        for key, record in records:
+            batch.put(key, record)
+        self.write(batch)
+
     def sync(self) -> None:
         self._check_writable()
         if self.faults.fail_syncs > 0:
