@@ -31,6 +31,7 @@ import layers
 import report
 import sweeps
 import uvloop
+from kvnode.cli.allocator import keep_freed_memory
 from servers import PROGRAMS, SERVERS
 from sweeps import FULL, QUICK, Measured, Sizes
 
@@ -176,6 +177,7 @@ def main() -> None:
         sizes = replace(sizes, retention_s=given.retention_s)
     if given.objects:
         sizes = replace(sizes, objects=(given.objects,))
+    keep_freed_memory()  # or lists would mostly measure this client's page faults
     results: report.Results = kept(given.out, names) if given.keep else {server: [] for server in SERVERS}
     uvloop.run(
         measure(names, [given.only] if given.only else list(SERVERS), sizes, results, given.out, about)

@@ -39,6 +39,7 @@ class Stream:
         "_connection",
         "_message",
         "_on_message",
+        "_pieces",
         "_read_bytes",
         "id",
         "unsent",
@@ -57,7 +58,9 @@ class Stream:
         self._connection = connection
         self._answered = answered
         self._on_message = on_message
+        #: What has arrived of a stream's next message, or of a unary call's answer.
         self._message = bytearray()
+        self._pieces: list[bytes] = []
         self._read_bytes = 0
         self.window_bytes = window_bytes
         #: Bytes that wait until the peer accepts more, and whether the stream ends after them.
@@ -69,10 +72,11 @@ class Stream:
 
     def received(self, data: bytes) -> None:
         """Add bytes to the answer."""
+        if self._on_message is None:
+            self._pieces.append(data)
+            return
         buffer = self._message
         buffer += data
-        if self._on_message is None:
-            return
         at = 0
         while len(buffer) - at >= 5:
             size = int.from_bytes(buffer[at + 1 : at + 5], "big")
@@ -89,7 +93,11 @@ class Stream:
 
     def ended(self, error: str | None) -> None:
         """Report the end of the call."""
-        self._answered(error, bytes(self._message[5:]))
+        pieces = self._pieces
+        if len(pieces) > 1 and len(pieces[0]) >= 5:  # a large answer is copied only once
+            self._answered(error, b"".join((pieces[0][5:], *pieces[1:])))
+        else:
+            self._answered(error, b"".join(pieces)[5:])
 
 
 class Connection(asyncio.Protocol):

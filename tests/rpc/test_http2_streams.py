@@ -170,6 +170,14 @@ async def test_compressed_messages_get_compressed_answers(client: WireClient, pa
     assert ("grpc-encoding", "gzip") in client.answers[stream_id].headers
 
 
+async def test_large_answers_are_not_compressed_because_that_takes_long(client: WireClient) -> None:
+    large = bytes(10**6)
+    client.grant(0, 2**24)
+    stream_id = client.open(grpc_head(ECHO, ("grpc-encoding", "gzip")), message(gzip.compress(large), 1))
+    client.grant(stream_id, 2**24)
+    assert await answered(client, stream_id) == (OK, message(large))
+
+
 @pytest.mark.parametrize("path", [ECHO, STREAM])
 async def test_clients_that_accept_no_compression_get_plain_answers(client: WireClient, path: str) -> None:
     head = grpc_head(path, ("grpc-encoding", "gzip"), ("grpc-accept-encoding", "identity"))

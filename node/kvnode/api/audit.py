@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 
 from kvnode.api.gate import Gate, token_of
 from kvnode.api.port import (
@@ -135,9 +135,9 @@ class _AuditedCall(WrappedCall[UnaryCall]):
         self._user = _user_of(gate, call)
         call.on_cancel(self._cancelled)
 
-    def reply(self, payload: bytes) -> None:
+    def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
         self._log_call(StatusCode.OK, payload[:HEADER_BYTES])
-        self._call.reply(payload)
+        self._call.reply(payload, rest)
 
     def fail(self, code: StatusCode, message: str) -> None:
         self._log_call(code, b"")

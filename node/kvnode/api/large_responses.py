@@ -3,7 +3,6 @@
 import asyncio
 from typing import Any, Final
 
-from kvnode.api.long_ranges import reply_with_parts
 from kvnode.api.port import UnaryCall
 from kvnode.mvcc.records import varint
 from kvnode.pb.kv_pb2 import KeyValue
@@ -42,7 +41,7 @@ class LargeResponses:
             parts = [b""]
             for _ in _serialize(response, parts):
                 await self._turn.next()
-            reply_with_parts(call, parts)
+            call.reply(parts[0], parts[1:])
         except Exception as error:
             refusal = unexpected(error, "a large response")
             call.fail(refusal.code, refusal.message)

@@ -27,14 +27,12 @@ from kvnode.status import KvError
 if TYPE_CHECKING:
     from kvnode.api.gate import Gate
 
-__all__ = ["LongRanges", "reply_with_parts"]
+__all__ = ["LongRanges"]
 
 #: Long ranges that may wait; above this, new ones are refused.
 LIMIT_COUNT: Final = 10_000
 #: Memory of unfinished answers, and of pairs to be sorted for them, above which ranges no longer take turns.
 LIMIT_BYTES: Final = 64 * 2**20
-#: Parts of a larger answer are joined in a thread: that takes 2 ms for each MiB, and doesn't need the GIL.
-LARGE_BYTES: Final = 4 * 2**20
 
 
 class _Reading(NamedTuple):
@@ -130,7 +128,7 @@ class LongRanges:
         operations = store.operations
         operations.ranges += 1
         operations.range_s.observe(operations.clock() - reading.begun_s)
-        reply_with_parts(reading.call, parts)
+        reading.call.reply(parts[0], parts[1:])
         return True
 
     def _fail(self, reading: _Reading, error: KvError) -> None:
@@ -153,20 +151,3 @@ def _step(store: Store, reader: LongRange | LongTxn) -> bool:
         return reader.step(store)
     finally:
         store.compact_revision = compact_revision
-
-
-def reply_with_parts(call: UnaryCall, parts: list[bytes]) -> None:
-    """Join the parts of an answer and send it."""
-    if sum(map(len, parts)) < LARGE_BYTES:
-        call.reply(b"".join(parts))
-    else:
-        joining = asyncio.get_running_loop().run_in_executor(None, b"".join, parts)
-        joining.add_done_callback(lambda joined: _reply(call, joined))
-
-
-def _reply(call: UnaryCall, joined: asyncio.Future[bytes]) -> None:
-    try:
-        call.reply(joined.result())
-    except Exception as error:
-        refusal = unexpected(error, "a long range")
-        call.fail(refusal.code, refusal.message)

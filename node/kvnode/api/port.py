@@ -10,7 +10,7 @@ coroutines, and ``Gate.unary`` makes handlers from them.  A stream's handler is 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from kvnode.status import KvError, StatusCode
@@ -76,7 +76,9 @@ class Call(Protocol):
 class UnaryCall(Call, Protocol):
     """One request and one answer: the handler must call either ``reply`` or ``fail``, once, or raise."""
 
-    def reply(self, payload: bytes) -> None: ...
+    def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
+        """Send the answer.  A large one continues in ``rest``, because joining its parts would take long."""
+        ...
 
     def fail(self, code: StatusCode, message: str) -> None: ...
 

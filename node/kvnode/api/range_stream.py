@@ -19,7 +19,7 @@ from kvnode.apply.range_read import encode_slice
 from kvnode.apply.ranges import stop_of
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError
-from kvnode.mvcc.records import length_prefixed, varint
+from kvnode.mvcc.records import varint
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.status import StatusCode
 from kvnode.turn import SHORT_TURN_S, Turn
@@ -99,7 +99,7 @@ class RangeStreams:
     ) -> tuple[bytes, int, bytes]:
         """Return one piece: its pairs, their number, and where the next piece begins."""
         parts: list[bytes] = []
-        size = 0
+        size, keys = 0, min(wanted, SLICE_KEYS)
         # ``wanted`` follows from the pairs so far, and these may be a thousand times larger.
         room_bytes = 2 * self._member.config.max_request_bytes
         while size < wanted and room_bytes > 0:
@@ -112,12 +112,14 @@ class RangeStreams:
                 stop,
                 revision,
                 limit=wanted - size,
-                limit_keys=SLICE_KEYS,
+                limit_keys=keys,
                 limit_bytes=min(room_bytes, SLICE_BYTES),
                 keys_only=keys_only,
             )
             parts.append(part.encoded)
             size += part.size
+            # With large values, few keys fill a slice, and checking more would be wasted.
+            keys = part.size if len(part.encoded) > SLICE_BYTES else min(2 * keys, SLICE_KEYS)
             room_bytes -= len(part.encoded)
             assert part.last_key is not None, "the range has fewer keys than were counted"
             start = part.last_key + b"\0"
@@ -156,4 +158,4 @@ def _adjusted(pairs: int, size_bytes: int, target_bytes: int) -> int:
 def _piece(pairs: bytes, around: tuple[bytes, bytes]) -> bytes:
     """Return a serialized RangeStreamResponse."""
     before, after = around
-    return b"\x0a" + length_prefixed(before + pairs + after)
+    return b"".join((b"\x0a", varint(len(before) + len(pairs) + len(after)), before, pairs, after))

@@ -1,13 +1,17 @@
 """Calls that wrap another call."""
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import Generic, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Generic, TypeVar
 
 from kvnode.api.port import Call, RpcError, UnaryHandler
+from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
 
 __all__ = ["AwaitedCall", "WrappedCall"]
+
+#: Parts of a larger answer are joined in a thread: that takes 2 ms for each MiB, and doesn't need the GIL.
+LARGE_BYTES: Final = 4 * 2**20
 
 _Wrapped = TypeVar("_Wrapped", bound=Call)
 
@@ -59,9 +63,19 @@ class AwaitedCall(WrappedCall[Call]):
         handler(payload, self)
         return await self.answer
 
-    def reply(self, payload: bytes) -> None:
-        if not self.answer.done():
-            self.answer.set_result(payload)
+    def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
+        if sum(map(len, rest)) > LARGE_BYTES:
+            joining = asyncio.get_running_loop().run_in_executor(None, b"".join, (payload, *rest))
+            joining.add_done_callback(self._joined)
+        elif not self.answer.done():
+            self.answer.set_result(b"".join((payload, *rest)))
+
+    def _joined(self, joining: asyncio.Future[bytes]) -> None:
+        try:
+            self.reply(joining.result())
+        except Exception as error:
+            refusal = unexpected(error, "a large answer")
+            self.fail(refusal.code, refusal.message)
 
     def fail(self, code: StatusCode, message: str) -> None:
         if not self.answer.done():

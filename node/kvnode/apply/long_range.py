@@ -12,7 +12,7 @@ from typing import Final
 
 from kvnode.apply.range_read import (
     KeyVersion,
-    encode_pair,
+    encode_pairs,
     has_filter,
     is_by_key,
     sorted_rows,
@@ -100,6 +100,7 @@ class LongRange:
         )
         is_counted = request.count_only and self._count is not None
         self._is_walking = not is_counted and (self._stop is None or self._start < self._stop)
+        self._has_walked = False
         #: How many keys were found so far that exist at the revision.
         self._found = 0
         #: Versions whose records are still to be read, and how many versions were chosen so far.
@@ -129,6 +130,9 @@ class LongRange:
         if self._is_walking:
             if self._request.sort_target == RangeRequest.VALUE and not self._request.count_only:
                 self._walk_values(store)
+            elif self._limit > 0 and not self._has_walked:
+                # Usually the first keys fill the page, and one more shows that others follow.
+                self._walk_slice(store, min(self._limit + 1, SLICE_KEYS))
             else:
                 self._walk_slice(store, SLICE_KEYS)
             return False
@@ -173,6 +177,7 @@ class LongRange:
         versions, last = store.index.slice_at(
             self._start, self._stop, self.revision, keys, reverse=self._is_plain and self._is_reversed
         )
+        self._has_walked = True
         if last is None:
             self._is_walking = False
         elif self._is_plain and self._is_reversed:
@@ -222,19 +227,11 @@ class LongRange:
 
     def _read_slice(self, store: Store) -> bool:
         """Read the records of some pending versions.  Return whether there were any."""
-        keys_only = self._request.keys_only
-        pairs: list[bytes] = []
-        size_bytes = 0
-        for key, packed in islice(self._pending, SLICE_PAIRS):
-            pair = encode_pair(store, key, packed, keys_only)
-            pairs.append(pair)
-            size_bytes += len(pair)
-            if size_bytes >= SLICE_BYTES:
-                break
-        if not pairs:
+        versions = islice(self._pending, SLICE_PAIRS)
+        pairs, count = encode_pairs(store, versions, self._request.keys_only, SLICE_BYTES)
+        if not count:
             return False
-        # Joined here, so that there are few parts to join and to free at the end.
-        self._parts.append(b"".join(pairs))
-        self.size_bytes += size_bytes
-        self.held_bytes += size_bytes
+        self._parts.append(pairs)
+        self.size_bytes += len(pairs)
+        self.held_bytes += len(pairs)
         return True

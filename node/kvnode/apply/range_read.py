@@ -20,7 +20,7 @@ __all__ = [
     "KeyVersion",
     "LongResponseError",
     "RangeSlice",
-    "encode_pair",
+    "encode_pairs",
     "encode_range",
     "encode_slice",
     "execute_range",
@@ -93,20 +93,14 @@ def _encode_range(store: Store, request: RangeRequest, limit_bytes: int) -> byte
     parts: list[bytes] = []
     if not found.versions:
         pass
-    elif request.keys_only:
-        parts = [encode_pair(store, key, packed, True) for key, packed in found.versions]
-    elif len(found.versions) == 1:
+    elif len(found.versions) == 1 and not request.keys_only:
         record = store.record(found.versions[0][1])
         parts += (b"\x12", varint(len(record)), record)
     else:
-        read = store.scanned_record
-        size_bytes = 0
-        for _, packed in found.versions:
-            record = read(packed)
-            size_bytes += len(record)
-            if size_bytes > limit_bytes:
-                raise LongResponseError
-            parts += (b"\x12", varint(len(record)), record)
+        pairs, _ = encode_pairs(store, found.versions, request.keys_only, limit_bytes)
+        if len(found.versions) > 1 and len(pairs) > limit_bytes:
+            raise LongResponseError
+        parts.append(pairs)
     if found.has_more:
         parts.append(b"\x18\x01")
     if found.total:
@@ -144,7 +138,7 @@ def encode_slice(
         revision: the revision to read at.
         limit: the maximum number of pairs, above 0.
         limit_keys: check at most this many keys, because most may have been created later.
-        limit_bytes: no pair is added once the slice has this size.
+        limit_bytes: no pair is added once the slice is larger.
         keys_only: leave the values out.
 
     Raises:
@@ -152,15 +146,10 @@ def encode_slice(
     """
     store.check_revision(revision)
     versions, last_key = store.index.slice_at(start, stop, revision, limit_keys)
-    parts: list[bytes] = []
-    size_bytes = 0
-    for key, packed in versions:
-        parts.append(encode_pair(store, key, packed, keys_only))
-        size_bytes += len(parts[-1])
-        if len(parts) == limit or size_bytes >= limit_bytes:
-            last_key = key
-            break
-    return RangeSlice(b"".join(parts), len(parts), last_key)
+    pairs, count = encode_pairs(store, versions[:limit], keys_only, limit_bytes)
+    if count == limit or len(pairs) > limit_bytes:
+        last_key = versions[count - 1][0]
+    return RangeSlice(pairs, count, last_key)
 
 
 def _find(store: Store, request: RangeRequest, revision: int | None) -> _Found:
@@ -255,10 +244,21 @@ def sorted_rows(
     return rows
 
 
-def encode_pair(store: Store, key: bytes, packed: int, keys_only: bool) -> bytes:
-    """Return one element of the ``kvs`` field of a serialized RangeResponse."""
-    record = _without_value(store, key, packed) if keys_only else store.scanned_record(packed)
-    return b"".join((b"\x12", varint(len(record)), record))
+def encode_pairs(
+    store: Store, versions: Iterable[KeyVersion], keys_only: bool, limit_bytes: int
+) -> tuple[bytes, int]:
+    """Return the ``kvs`` field of a serialized RangeResponse, and how many pairs it has.
+
+    Takes no further version once the records have more than ``limit_bytes``.
+    """
+    parts: list[bytes] = []
+    for key, packed in versions:
+        record = _without_value(store, key, packed) if keys_only else store.scanned_record(packed)
+        parts += (b"\x12", varint(len(record)), record)
+        limit_bytes -= len(record)
+        if limit_bytes < 0:
+            break
+    return b"".join(parts), len(parts) // 3
 
 
 def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:

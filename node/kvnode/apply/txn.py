@@ -26,7 +26,6 @@ from kvnode.steps import Steps, finish
 
 __all__ = [
     "MAX_RESPONSE_BYTES",
-    "STEP_KEYS",
     "Branch",
     "RangeReader",
     "check_branch",

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from kvnode.api.port import Method
 from kvnode.api.server import Services
+from kvnode.cli.allocator import keep_freed_memory
 from kvnode.cli.failures import ListenFlagError
 from kvnode.cli.garbage import Collector
 from kvnode.cli.init_system import notify_ready
@@ -73,6 +74,7 @@ async def run_node(
         member = await _unless_stopped(start_member(config), stop)
         if member is None:
             return
+        keep_freed_memory()
         collector = Collector()
         collector.start()
         try:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Final, Self, cast
 
 from kvnode.api.port import StreamMethod
@@ -48,8 +48,8 @@ class Call:
 
     # A unary call.
 
-    def reply(self, payload: bytes) -> None:
-        self.answers.append(payload)
+    def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
+        self.answers.append(b"".join((payload, *rest)))
         self.fail(StatusCode.OK, "")
 
     def fail(self, code: StatusCode, message: str) -> None:

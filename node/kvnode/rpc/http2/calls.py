@@ -9,7 +9,7 @@ import asyncio
 import gzip
 import zlib
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 from urllib.parse import quote_from_bytes
 
@@ -51,9 +51,10 @@ HELD_BYTES: Final = 1024
 #: Memory that a waiting message takes besides its payload.  It matters, because clients may send millions.
 MESSAGE_BYTES: Final = 48
 
-#: Data that many streams share are copied for each of them if smaller than this, because a frame of their own
-#: would cost as much.
-SHARED_BYTES: Final = 4096
+#: The parts of a smaller message are joined, because that costs less than sending them one by one.
+JOINED_BYTES: Final = 4096
+#: Larger messages are never compressed, which gRPC allows.  Each MiB would take up to 30 ms.
+COMPRESSED_BYTES: Final = 512 * 1024
 
 _IDENTITY: Final = (b"", b"identity")
 _GZIP: Final = b"gzip"
@@ -246,9 +247,22 @@ class Call(Stream):
             StatusCode.UNIMPLEMENTED, f'grpc: Decompressor is not installed for grpc-encoding "{name}"'
         )
 
+    def _send_message(self, parts: list[bytes], size_bytes: int) -> None:
+        """Send a message.  The parts of a large one are not copied."""
+        sender = self.connection.sender
+        if size_bytes < JOINED_BYTES or self._compresses(size_bytes):
+            sender.send_data(self, self._framed(b"".join(parts)))
+        else:
+            sender.send_data(self, _prefix_of(b"\0", size_bytes))
+            for part in parts:
+                sender.send_data(self, part)
+
+    def _compresses(self, size_bytes: int) -> bool:
+        return self._answers_gzip and size_bytes <= COMPRESSED_BYTES
+
     def _framed(self, payload: bytes) -> bytes:
         """Return a message with its prefix, compressed if the client compresses its own."""
-        if self._answers_gzip:
+        if self._compresses(len(payload)):
             payload = gzip.compress(payload, 1, mtime=0)
             return _prefix_of(b"\1", len(payload)) + payload
         return _prefix_of(b"\0", len(payload)) + payload
@@ -366,18 +380,18 @@ class UnaryStream(Call):
 
     # The port's `UnaryCall`.
 
-    def reply(self, payload: bytes) -> None:
+    def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
         if self.is_over:
             return
         self.is_over = True
         sender = self.connection.sender
-        host = self._route.host
-        host.stats.sent_bytes += len(payload)
-        if not self._encoding or not self._answers_gzip:
+        size_bytes = len(payload) + (sum(map(len, rest)) if rest else 0)
+        self._route.host.stats.sent_bytes += size_bytes
+        if not rest and not self._answers_gzip:
             sender.answer(self, payload)
         else:
             self._send_head()
-            sender.send_data(self, self._framed(payload))
+            self._send_message([payload, *rest], size_bytes)
             sender.finish(self, sender.answer_headers.next_ok)
         self._ended(StatusCode.OK)
 
@@ -564,12 +578,7 @@ class MessageStream(Call):
         self._route.host.stats.sent_bytes += size_bytes
         if not self.has_begun:
             self._send_head()
-        sender = self.connection.sender
-        if len(shared) < SHARED_BYTES or self._answers_gzip:
-            sender.send_data(self, self._framed(payload + shared))
-        else:
-            sender.send_data(self, _prefix_of(b"\0", size_bytes) + payload)
-            sender.send_data(self, shared)
+        self._send_message([payload, shared], size_bytes)
 
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         self._send(payload, shared)

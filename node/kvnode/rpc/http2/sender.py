@@ -84,7 +84,7 @@ class Sender:
         #: What was last reported to the host: the sum of both.
         self.reported_bytes = 0
         self.transport: Any = None
-        self._out: list[bytes] = []
+        self._out: list[bytes | memoryview] = []
         #: Bytes of answers in ``_out``; limited, because requests may ask for more than the client reads.
         self._out_bytes = 0
         #: The stream whose DATA frame is the last of ``_out``, if it may still grow; its start, end and size.
@@ -414,8 +414,7 @@ class Sender:
             pending = stream.pending
             if pending is None or stream.send_window <= 0:
                 continue
-            data = _take_octets(pending, min(stream.send_window, self.send_window, self.max_frame_bytes))
-            size_bytes = len(data)
+            size_bytes = min(stream.pending_bytes, stream.send_window, self.send_window, self.max_frame_bytes)
             stream.pending_bytes -= size_bytes
             stream.held_bytes -= size_bytes
             self.held_bytes -= size_bytes
@@ -425,7 +424,8 @@ class Sender:
             # Rounded down: a client that opens its window by only a few bytes earns nothing.
             allowance.left += size_bytes // Allowance.BYTES_PER_FRAME
             self.has_sent_since_ping = True
-            self._out.append(b"".join((size_bytes.to_bytes(3, "big"), b"\x00\x00", stream.id_bytes, data)))
+            self._out.append(size_bytes.to_bytes(3, "big") + b"\x00\x00" + stream.id_bytes)
+            _move_octets(pending, size_bytes, self._out)
             if pending:
                 if stream.send_window > 0:
                     # The other streams come first the next time.
@@ -445,16 +445,14 @@ class Sender:
         self._host.memory_changed(change_bytes)
 
 
-def _take_octets(pending: deque[bytes | memoryview], room: int) -> bytes:
-    """Take up to ``room`` bytes from the front."""
-    parts: list[bytes | memoryview] = []
-    while pending and room > 0:
+def _move_octets(pending: deque[bytes | memoryview], room: int, out: list[bytes | memoryview]) -> None:
+    """Move ``room`` bytes from the front of ``pending`` to ``out``."""
+    while room > 0:
         part = pending.popleft()
         if len(part) > room:
             # Use views, so that a large answer isn't copied again for every frame.
             view = memoryview(part)
             pending.appendleft(view[room:])
             part = view[:room]
-        parts.append(part)
+        out.append(part)
         room -= len(part)
-    return b"".join(parts)

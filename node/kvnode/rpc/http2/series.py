@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from kvnode.api.port import RpcError
@@ -33,8 +33,8 @@ class _Message:
         self.error: KvError | None = None
         self.on_cancelled: Callable[[], object] | None = None
 
-    def reply(self, payload: bytes) -> None:
-        self.answer = payload
+    def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
+        self.answer = b"".join((payload, *rest)) if rest else payload
         self.stream.send_answers()
 
     def fail(self, code: StatusCode, message: str) -> None:
