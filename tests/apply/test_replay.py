@@ -112,7 +112,12 @@ def test_answers_and_events_do_not_depend_on_the_size_of_batches(entries, size):
             for batch in machine.batches
             for request_id, result in batch.results
         ]
-        changes = [(revision, list(each)) for batch in machine.batches for revision, each in batch.changes]
+        changes = [
+            (revision, change.key, change.packed, change.record, change.previous)
+            for batch in machine.batches
+            for revision, each in batch.changes
+            for change in each
+        ]
         return answers, changes
 
     assert outcome(other) == outcome(steady)

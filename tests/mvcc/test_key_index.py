@@ -103,7 +103,7 @@ def test_pruning_does_not_change_later_revisions(history, first, second):
             for revision, (_, packed) in changes.items()
             if revision >= compact_revision or packed in states[compact_revision].values()
         }
-        assert all(index.holds(key, packed) == (packed in retained) for key, packed in changes.values())
+        assert all(index.retains(key, packed) == (packed in retained) for key, packed in changes.values())
 
 
 @given(HISTORIES)

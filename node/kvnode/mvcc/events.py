@@ -5,7 +5,6 @@ and a batch of events once per group of watchers, no matter how many streams get
 """
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
 
 from kvnode.mvcc.records import encode_delete_event, encode_deletion, encode_put_event, varint
 from kvnode.mvcc.revision import MAIN_SHIFT
@@ -14,16 +13,19 @@ from kvnode.storage.values import LARGE_BYTES
 __all__ = ["Change", "Event", "EventBatch", "RevisionChanges", "joined"]
 
 
-class Change(NamedTuple):
-    """An applied put or deletion.  It is a plain tuple because every write creates one on every member."""
+class Change:
+    """An applied put or deletion.  Compiled code creates and reads a class much faster than a named tuple."""
 
-    key: bytes
-    #: Packed revision, see ``revision``.
-    packed: int
-    #: The stored record: a KeyValue, with only the key for a deletion.
-    record: bytes
-    #: Packed revision of the replaced version; 0 if the key was created.
-    previous: int
+    __slots__ = ("key", "packed", "previous", "record")
+
+    def __init__(self, key: bytes, packed: int, record: bytes, previous: int) -> None:
+        self.key = key
+        #: Packed revision, see ``revision``.
+        self.packed = packed
+        #: The stored record: a KeyValue, with only the key for a deletion.
+        self.record = record
+        #: Packed revision of the replaced version; 0 if the key was created.
+        self.previous = previous
 
     @property
     def main(self) -> int:

@@ -216,13 +216,12 @@ class KeyIndex:
         previous = entry[position - 1]
         return NO_REVISION if previous & 1 else previous
 
-    def holds(self, key: bytes, packed: int) -> bool:
-        """Whether this change of ``key`` is retained."""
+    def retains(self, key: bytes, packed: int) -> bool:
+        """Whether a change is still retained.  ``packed`` must be a change of this key."""
         entry = self._histories.get(key)
         if entry is None:
             return self._live.facts(key)[0] == packed
-        position = bisect_left(entry, packed, _FIRST)
-        return position < len(entry) and entry[position] == packed
+        return packed >= entry[_FIRST]  # compactions remove only the oldest changes
 
     # Compaction.
 

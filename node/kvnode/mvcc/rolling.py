@@ -53,9 +53,7 @@ class RollingHash:
         """Hash the changes that the open batch has committed since the last call."""
         if len(committed) > self._hashed_count:
             fresh = committed[self._hashed_count :] if self._hashed_count else committed
-            # By position, because an attribute takes twice as long, and this runs for every write on every
-            # member.
-            records = [change[2] for _, changes in fresh for change in changes]
+            records = [change.record for _, changes in fresh for change in changes]
             if len(records) == 1 or len(records[0]) >= _LONG_BYTES:
                 for record in records:
                     self.value = google_crc32c.extend(self.value, record)

@@ -68,13 +68,12 @@ NEVER_COMPACTED: Final = -1
 #: they are often read again soon, for watch events with the previous pair or for read-modify-write.
 CACHE_GENERATION_BYTES: Final = 8 * 2**20
 
-#: Save the index again after this many bytes of new records, plus the second number for each live key.  A
-#: start reads that much in about half a second.
+#: Save the index when the new records exceed both this size and that of the last copy.  A start reads this
+#: much in about a second.
 UNSAVED_BYTES: Final = 256 * 2**20
-UNSAVED_BYTES_PER_KEY: Final = 100
 
 #: Reading a record at a start takes as long as reading this many bytes.
-RECORD_COST_BYTES: Final = 200
+RECORD_COST_BYTES: Final = 1000
 
 #: In a step of a compaction, this many bytes count as another record.  If only records counted, a step over
 #: large values would block the event loop for as long as a slow disk needs to read hundreds of megabytes.
@@ -130,6 +129,8 @@ class Store:
         self._dropped_bytes = int.from_bytes(engine.get(DROPPED_KEY) or b"", "big")
         #: What a start has to read: records since the index was saved, without values that are in the log.
         self._unsaved_bytes = 0
+        #: The size of the last copy of the index that this process has made.
+        self._copy_bytes = 0
         self._restore(saved_index)
 
         # The open transaction.
@@ -426,12 +427,8 @@ class Store:
             seen += 1 + len(record) // STEP_RECORD_BYTES
             packed = parse_key(db_key)
             key = key_of_record(record)
-            for dropped in index.prune(key, target):
-                if dropped >= self._compact_start:
-                    break  # the walk deletes these when it reaches them, or did so before a restart
-                older_key = key_of(dropped)
-                self._drop(batch, dropped, older_key, *self.engine.outline(older_key))
-            if not index.holds(key, packed):
+            # A key's history is pruned at its first record.  Its other unreadable records skip ``_prune``.
+            if not index.retains(key, packed) or self._prune(batch, key) >= packed:
                 self._drop(batch, packed, db_key, record, size)
         is_done = cursor is None
         if cursor is None:
@@ -446,6 +443,16 @@ class Store:
             self._has_compaction_waited = False
         return not is_done
 
+    def _prune(self, batch: WriteBatch, key: bytes) -> int:
+        """Remove a key's unreadable versions from the index.  Return the newest of them, or 0."""
+        unreadable = self.index.prune(key, self.compact_revision)
+        for packed in unreadable:
+            if packed >= self._compact_start:
+                break  # the walk deletes these when it reaches them, or did so before a restart
+            db_key = key_of(packed)
+            self._drop(batch, packed, db_key, *self.engine.outline(db_key))
+        return unreadable[-1] if unreadable else 0
+
     def _age(self) -> None:
         self._old = self._young
         self._young = {}
@@ -454,8 +461,6 @@ class Store:
     def _drop(self, batch: WriteBatch, packed: int, db_key: bytes, outline: bytes, size: int) -> None:
         batch.delete_record(db_key, packed >> MAIN_SHIFT, outline, size)
         self.operations.compacted += 1
-        self._young.pop(packed, None)
-        self._old.pop(packed, None)
         if size:
             self.retained_bytes -= size + len(db_key)
             self._dropped_bytes += size + len(db_key)
@@ -465,7 +470,7 @@ class Store:
     @property
     def is_index_due(self) -> bool:
         """Whether so much was written since the index was saved that a start would take long."""
-        return self._unsaved_bytes > UNSAVED_BYTES + UNSAVED_BYTES_PER_KEY * len(self.index)
+        return self._unsaved_bytes > max(UNSAVED_BYTES, self._copy_bytes)
 
     @property
     def is_index_outdated(self) -> bool:
@@ -480,7 +485,7 @@ class Store:
         changed meanwhile.  Then keep it in place of the last one, and set ``saved_revision``.
         """
         revision = self.current_revision
-        self._unsaved_bytes = 0
+        self._unsaved_bytes = self._copy_bytes = 0
         flips, complete_since = self.index.flips
         first = encode_first(
             FirstPiece(revision, self.retained_bytes, self._dropped_bytes, complete_since, flips)
@@ -491,7 +496,9 @@ class Store:
         start: bytes | None = b""
         while start is not None:
             piece, start = self.index.copy(start, keys_in_piece, revision, self.leases)
-            yield encode_keys(piece)
+            data = encode_keys(piece)
+            self._copy_bytes += len(data)
+            yield data
 
     # Start.
 

@@ -425,7 +425,7 @@ class _Events:
                 # revision.
                 previous = self._store.index.at(change.key, change.main - 1)
             # A compaction may have deleted it since the last step.
-            if previous and self._store.index.holds(change.key, previous):
+            if previous and self._store.index.retains(change.key, previous):
                 event.previous = self._store.record(previous)
         return event
 
