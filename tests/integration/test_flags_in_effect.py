@@ -20,7 +20,7 @@ MakeCluster = Callable[..., ClusterProcesses]
 
 def members_of(member: MemberProcess) -> list[str]:
     listed = json.loads(run_kvctl([member.client_url], "member", "list", "-w", "json").stdout)
-    return [each["name"] for each in listed["members"]]
+    return [each.get("name", "") for each in listed["members"]]
 
 
 # A cluster whose quorum is lost.
@@ -63,6 +63,22 @@ def test_only_the_named_member_can_continue_alone(trio: ClusterProcesses) -> Non
     trio[0].wait_serving()
     assert members_of(trio[0]) == [trio[0].name]
     assert run_kvctl([trio[0].client_url], "get", "k").text == "k\nv\n"
+
+
+def test_with_a_serial_a_forgotten_flag_removes_no_new_members(cluster: MakeCluster) -> None:
+    member = cluster(1)[0]
+
+    def members_after_forcing(serial: int) -> int:
+        member.kill()
+        member.flags |= {"force-new-cluster": "true", "force-new-cluster-serial": str(serial)}
+        member.start()
+        member.wait_serving()
+        return len(members_of(member))
+
+    assert members_after_forcing(10) == 1
+    learner = ("m2", "--peer-urls=http://127.0.0.1:1", "--learner")
+    assert run_kvctl([member.client_url], "member", "add", *learner).code == 0
+    assert [members_after_forcing(serial) for serial in (10, 9, 11)] == [2, 2, 1]
 
 
 def test_a_learner_can_continue_alone_too(cluster: MakeCluster) -> None:

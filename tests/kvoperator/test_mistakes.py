@@ -609,6 +609,7 @@ async def test_kubectl_rollout_restart_restarts_each_pod_once() -> None:
     await world.settle()
     assert not pods & pod_uids(world)
     assert identities(world) == before
+    assert "MembersUnhealthy" not in {event["reason"] for event in world.kube.all(EVENTS, NAMESPACE)}
     pods = pod_uids(world)
     await turns(world, 20)
     assert pod_uids(world) == pods

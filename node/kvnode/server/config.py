@@ -188,7 +188,9 @@ class NodeConfig:
     )
     """The default takes about a millisecond."""
     compaction_sleep_interval_s: float = flag(
-        "2ms", "How long a compaction pauses each time, unless it falls behind new writes.", at_least="0"
+        "2ms",
+        "Pause between compaction batches. A compaction that can't keep up with writes skips it.",
+        at_least="0",
     )
     auto_compaction_mode: CompactionMode = flag(
         "periodic", "What --auto-compaction-retention counts: periodic means time, revision means revisions."
@@ -303,6 +305,12 @@ class NodeConfig:
     )
     force_new_cluster_member: str = flag(
         "", "Like --force-new-cluster, for the member with this name. Other members refuse to start."
+    )
+    force_new_cluster_serial: int = flag(
+        "0",
+        "Make the two flags above work only once: they are ignored unless this number is higher than the last"
+        " time. With 0, they work at every start.",
+        at_least="0",
     )
     unsafe_no_fsync: bool = flag(
         "false", "Acknowledge writes before they are on disk. A crash can lose data."

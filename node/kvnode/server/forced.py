@@ -6,6 +6,7 @@ acknowledged, and none contradicts one that was.
 """
 
 import logging
+from pathlib import Path
 
 from kvnode.apply.applier import read_applied
 from kvnode.apply.membership import MemberChange, Membership, decode_member_change, encode_member_change
@@ -20,6 +21,7 @@ from kvnode.raft.types import (
 )
 from kvnode.server.errors import StartError
 from kvnode.storage.data_dir import OpenData
+from kvnode.storage.directories import sync_directory
 
 __all__ = ["force_alone"]
 
@@ -29,12 +31,23 @@ _PAGE_BYTES = 1 << 20
 log = logging.getLogger(__name__)
 
 
-def force_alone(opened: OpenData, member_id: int) -> None:
-    """Make a stopped member the only one of its cluster; does nothing if it already is.
+def force_alone(opened: OpenData, member_id: int, data_dir: Path, serial: int) -> None:
+    """Make a stopped member the only one of its cluster, unless ``serial`` shows that this was done before.
 
     Raises:
         StartError: According to its data, this member was removed.
     """
+    mark = data_dir / f"forced-{serial:020d}"
+    if serial and any(used >= mark for used in data_dir.glob("forced-*")):
+        log.warning("--force-new-cluster is ignored: --force-new-cluster-serial=%d is not new", serial)
+        return
+    _remove_others(opened, member_id)
+    if serial:
+        mark.touch(0o600)
+        sync_directory(data_dir)
+
+
+def _remove_others(opened: OpenData, member_id: int) -> None:
     membership = _membership_at_log_end(opened)
     own = membership.get(member_id)
     if own is None:

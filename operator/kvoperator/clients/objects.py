@@ -82,6 +82,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # A policy may add a volume of this name to every pod, but hardly one with a claim.
+        forced_member=_forced_in(pod["spec"]),
         holds_backup=any(
             one.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in one
             for one in pod["spec"].get("volumes") or ()
@@ -204,6 +205,9 @@ def _forced_member(stateful_set: Mapping[str, Any]) -> str:
     `kubectl rollout undo` can bring back an old template, and `kubectl apply` can leave an old annotation.
     """
     name: str = (stateful_set["metadata"].get("annotations") or {}).get(names.ANNOTATION_FORCED_MEMBER, "")
-    containers = stateful_set["spec"]["template"]["spec"]["containers"] if name else ()
-    flag = f"--force-new-cluster-member={name}"
-    return name if any(flag in one.get("args", ()) for one in containers) else ""
+    return name if name and name == _forced_in(stateful_set["spec"]["template"]["spec"]) else ""
+
+
+def _forced_in(pod_spec: Mapping[str, Any]) -> str:
+    flags = (arg.partition("=") for one in pod_spec.get("containers", ()) for arg in one.get("args") or ())
+    return next((value for name, _, value in flags if name == "--force-new-cluster-member"), "")

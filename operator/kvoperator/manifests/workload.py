@@ -64,6 +64,8 @@ class WorkloadInputs:
     restarted_at: str = ""
     forced_member: str = ""
     """During a recovery: the member that continues alone. No other member may start."""
+    recovery_serial: int = 0
+    """Higher for each recovery. With it, the member ignores an old pod template that somebody restores."""
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
 
@@ -169,7 +171,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
                 "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
                 "selector": {"matchLabels": names.selector_labels(cluster)},
                 "template": {
-                    "metadata": {"labels": pod_labels, "annotations": pod_annotations | recovery},
+                    "metadata": {"labels": pod_labels, "annotations": pod_annotations},
                     "spec": _pod_spec(inputs),
                 },
                 "volumeClaimTemplates": [
@@ -288,6 +290,11 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         "readinessProbe": _probe("/readyz?exclude=linearizable_read", period_s=2, failures=3),
         "livenessProbe": _probe("/livez", period_s=10, failures=6),
     }
+    if inputs.forced_member:
+        # Not as a flag, because members of version 0.1.0 would refuse to start.
+        container["env"].append(
+            {"name": "ETCD_FORCE_NEW_CLUSTER_SERIAL", "value": str(inputs.recovery_serial)}
+        )
     if spec.image.pull_policy:
         container["imagePullPolicy"] = spec.image.pull_policy
     if spec.resources:

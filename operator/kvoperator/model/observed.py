@@ -95,6 +95,8 @@ class ObservedPod:
     spec_hash: str | None = None
     restarted_at: str | None = None
     """The time of the `kubectl rollout restart` in effect when the pod was created."""
+    forced_member: str = ""
+    """If the pod was created during a recovery: the only member that it allows to start."""
     holds_backup: bool = False
     """The pod mounts the volume from which its member was restored."""
     role: str | None = None

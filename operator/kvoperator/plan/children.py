@@ -249,6 +249,7 @@ def label_pods(context: Context) -> Decision | None:
     """Set the metadata that the pod template can't provide, and restore labels that somebody removed."""
     observed = context.observed
     is_founded = observed.status.cluster_id is not None
+    is_replacing = is_template_outdated(context)
     for pod in observed.pods:
         if pod.is_terminating:
             continue
@@ -264,7 +265,7 @@ def label_pods(context: Context) -> Decision | None:
         if is_founded and pod.initial_state != STATE_EXISTING:
             annotations = _existing_annotations(context)
         # While the StatefulSet is replaced, a pod needs another owner, or it would outlive a deleted cluster.
-        needs_owner = is_template_outdated(context) or (pod.is_held and pod.is_orphan)
+        needs_owner = is_replacing or (pod.is_held and pod.is_orphan)
         is_held = None if needs_owner == pod.is_held else needs_owner
         if labels or annotations or is_held is not None:
             return act(

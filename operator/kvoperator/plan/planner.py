@@ -90,6 +90,7 @@ _RULES: Final[tuple[Callable[[Context], Decision | None], ...]] = (
     children.mark_claims,
     children.apply_client_service,
     recovery.take_recover_request,
+    recovery.delete_pods_of_other_steps,
     recovery.recover,
     # All rules below need the member list.
     _wait_for_members,
@@ -192,6 +193,7 @@ def _context(spec: ClusterSpec, observed: Observed, now_s: float) -> Context:
             ip_families=_ip_families(observed),
             restarted_at=restarted_at,
             forced_member=recovery.forced_member(observed),
+            recovery_serial=int(observed.status.operation.started_s) if observed.status.operation else 0,
             restore=None if source is None else storage_of(source, is_read_only=True),
             restore_sha256=sha256,
         )

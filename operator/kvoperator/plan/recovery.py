@@ -31,8 +31,10 @@ from kvoperator.plan.request import accept, refuse, request_of, under_way
 from kvoperator.plan.view import Health
 
 __all__ = [
+    "delete_pods_of_other_steps",
     "forced_member",
     "recover",
+    "recovery_hint",
     "take_recover_request",
     "with_forgotten_recovery",
     "without_finished_recovery",
@@ -111,16 +113,14 @@ def take_recover_request(context: Context) -> Decision | None:
         return refuse(context, request, f"a recovery from {context.pod_name(begun.ordinal)} is under way")
     if context.view.membership is not None:
         return refuse(context, request, "the quorum is not lost, it answers")
-    if ordinal is None or ordinal not in known:
+    given_up = {claim.ordinal for claim in context.own_claims if claim.forced_member}
+    if ordinal is None or ordinal not in {*known, *given_up}:
         members = ", ".join(context.pod_name(n) for n in known) or "not known"
         return refuse(context, request, f"no member has this name; the members are {members}")
-    ready = [pod.name for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)]
-    if len(ready) >= quorum_of(len(known)) and not _is_outvoted(context):
-        # Members in ready pods have data, and can form a quorum. Perhaps only the operator can't reach it.
-        names = ", ".join(ready)
-        return refuse(context, request, f"the quorum is not lost: Kubernetes reports {names} as ready")
+    if ready := _ready_quorum(context):
+        return refuse(context, request, f"the quorum is not lost: Kubernetes reports {ready} as ready")
     youngest_s = max((max(pod.created_s, pod.started_s) for pod in context.observed.pods), default=0.0)
-    if min(context.unavailable_s, context.now_s - youngest_s) < START_S:
+    if begun is None and min(context.unavailable_s, context.now_s - youngest_s) < START_S:
         # These pods may restore the quorum, and a recovery would lose what only they have stored.
         return wait(f"{request}: the pods first have {START_S:.0f} s to restore the quorum", reason=_REASON)
     claim = context.observed.claim(ordinal)
@@ -130,7 +130,63 @@ def take_recover_request(context: Context) -> Decision | None:
     )
     if claim is None or claim.is_terminating or not is_own:
         return refuse(context, request, "it has no volume")
+    applied = _candidates(context)
+    if ordinal in applied and applied[ordinal] < max(applied.values()):
+        why = f"it would lose writes: {_applied_text(context)}. To rule a member out, delete its volume claim"
+        return refuse(context, request, why)
     return accept(context, request, ordinal, reason=_REASON)
+
+
+def recovery_hint(context: Context) -> str:
+    """Sentences to append to a message about a lost quorum: what to check, and how to recover."""
+    operation, leaderless = context.operation, _leaderless(context)
+    # Pods that were just stopped or scaled down may be on their way back.
+    if context.unavailable_s < START_S or (operation is not None and operation.type is OperationType.RECOVER):
+        return ""
+    applied = _candidates(context)
+    hint = "" if applied or not leaderless else f". {_how_to_keep_volume(context, min(leaderless))}"
+    if len(leaderless) >= max(2, quorum_of(len(context.observed.status.member_ids))):
+        hint += (
+            ". Enough members run, but they elect no leader. Check that they reach each other on port 2380: "
+            "NetworkPolicies, DNS, peer certificates"
+        )
+    if not applied or _ready_quorum(context):
+        return hint
+    command = context.command_to_annotate(ANNOTATION_RECOVER_FROM, max(applied, key=lambda n: applied[n]))
+    return (
+        f"{hint}. {_applied_text(context)}. If the other members are lost for good, make sure that they no "
+        f"longer run (switch off unreachable nodes), and then: {command}"
+    )
+
+
+def _leaderless(context: Context) -> set[int]:
+    known, answers = context.observed.status.member_ids, context.observed.statuses
+    return {n for n, one in answers.items() if n in known and one.leader_id is None}
+
+
+def _candidates(context: Context) -> dict[int, int]:
+    """The applied index of each member that answers without a leader, and whose volume survives a restart."""
+    lasting = {claim.ordinal for claim in context.observed.claims if not claim.is_terminating}
+    return {n: context.observed.statuses[n].applied_index for n in sorted(_leaderless(context) & lasting)}
+
+
+def _applied_text(context: Context) -> str:
+    applied = (f"{context.pod_name(n)} has applied {index}" for n, index in _candidates(context).items())
+    return f"{', '.join(applied)} log entries"
+
+
+def _how_to_keep_volume(context: Context, ordinal: int) -> str:
+    return (
+        f"The volume claim of {context.pod_name(ordinal)} was deleted, so its data will disappear with the "
+        "pod. To keep the data, set the reclaim policy of its PersistentVolume to Retain"
+    )
+
+
+def _ready_quorum(context: Context) -> str:
+    """The names of the ready pods, if they can form a quorum. Perhaps only the operator can't reach it."""
+    known = context.observed.status.member_ids
+    ready = [pod.name for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)]
+    return ", ".join(ready) if len(ready) >= quorum_of(len(known)) and not _is_outvoted(context) else ""
 
 
 def _is_outvoted(context: Context) -> bool:
@@ -139,26 +195,54 @@ def _is_outvoted(context: Context) -> bool:
     A voter that somebody adds by hand counts for the quorum even if it never starts. It stops a single member
     at once, and three members when one of them is lost.
     """
-    known, answers = context.observed.status.member_ids, context.observed.statuses
-    leaderless = {n for n, one in answers.items() if n in known and one.leader_id is None}
+    known, leaderless = context.observed.status.member_ids, _leaderless(context)
     ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
     # If three or more members are known and all answer, the network between them is at fault.
     return bool(leaderless) and ready <= leaderless and len(leaderless) < max(len(known), 3)
 
 
 def _can_choose_again(context: Context, begun: Operation) -> bool:
-    """Whether the chosen member doesn't start, so that the user may choose another one.
-
-    All volumes are still there: they are deleted only after the chosen member has served alone.
-    """
+    """Whether the chosen member can't serve, so that the user may start the recovery again."""
     if begun.step is Step.RESTART_POD:
         return len(context.observed.status.member_ids) == 1 and _is_outvoted(context)
     pod = context.observed.pod(begun.ordinal)
-    return begun.step is Step.START_POD and (pod is None or not pod.is_running)
+    is_stuck = pod is None or not pod.is_running or _is_outvoted(context)
+    return (begun.step is Step.START_POD and is_stuck) or _has_lost_volume(context, begun)
+
+
+def _has_lost_volume(context: Context, begun: Operation) -> bool:
+    claim = context.observed.claim(begun.ordinal)
+    return claim is None or claim.is_terminating or claim.created_s > begun.started_s
+
+
+def _how_to_choose_again(context: Context) -> str:
+    observed = context.observed
+    return (
+        f"To recover from another member: kubectl annotate kvcluster {observed.name} "
+        f"{ANNOTATION_RECOVER_FROM}=<pod> -n {observed.namespace}"
+    )
 
 
 def _is_ready(pod: ObservedPod) -> bool:
     return pod.is_ready and not (pod.is_node_lost or pod.is_terminating)
+
+
+def delete_pods_of_other_steps(context: Context) -> Decision | None:
+    """Delete a pod that has the recovery's flag and must not, or the other way round.
+
+    Such pods remain if somebody scales the StatefulSet, removes labels, or runs `kubectl rollout undo`.
+    """
+    observed, wanted = context.observed, forced_member(context.observed)
+    if observed.workload is None or observed.workload.forced_member != wanted:
+        return None
+    # The chosen member comes last, so that it doesn't continue alone while others run.
+    for pod in sorted(observed.pods, key=lambda pod: pod.name == wanted):
+        claim = observed.claim(pod.ordinal)
+        if pod.forced_member != wanted and not pod.is_terminating and not (claim and claim.is_terminating):
+            why = "a recovery needs other flags" if wanted else "it still has the flags of a recovery"
+            action = DeletePod(name=pod.name, uid=pod.uid, why=why)
+            return act(action, f"restarting {pod.name}", reason=_REASON)
+    return None
 
 
 def recover(context: Context) -> Decision | None:
@@ -169,6 +253,8 @@ def recover(context: Context) -> Decision | None:
     if _has_quorum_of_several(context.view.membership) and operation.step is not Step.RESTART_POD:
         decision = wait("a quorum answers, so no member is given up", reason=_REASON, operation=None)
         return _mark_former(context, "", None) or replace(decision, requeue_after_s=REQUEUE_ACTED_S)
+    if operation.step is not Step.RESTART_POD and _has_lost_volume(context, operation):
+        return _keep_other_volumes(context, operation.ordinal)
     match operation.step:
         case Step.REQUESTED | Step.STOP_POD:
             return (
@@ -186,6 +272,16 @@ def recover(context: Context) -> Decision | None:
             )
         case _:
             return _serve_again(context)
+
+
+def _keep_other_volumes(context: Context, chosen: int) -> Decision:
+    """Wait for the user, because the other volumes may be the last copies of the data."""
+    claim, name = context.observed.claim(chosen), context.pod_name(chosen)
+    problem = f"{name} has lost its volume"
+    if claim is not None and claim.is_terminating:
+        problem = f"{_how_to_keep_volume(context, chosen)}. Then delete the pod"
+    message = f"the recovery has stopped. {problem}. {_how_to_choose_again(context)}"
+    return wait(message, reason="VolumesMissing")
 
 
 def _at(context: Context, step: Step) -> Operation:
@@ -248,7 +344,9 @@ def _continue_alone(context: Context) -> Decision:
     if len(view.voter_ids) == 1 and ordinal in view.by_ordinal:
         return _go_to(context, Step.DISCARD_VOLUME, f"{name} is the only member now")
     pod = context.observed.pod(ordinal)
-    detail = pod.message if pod is not None and pod.message else "starting"
+    detail = (
+        f"{pod.message}. {_how_to_choose_again(context)}" if pod is not None and pod.message else "starting"
+    )
     return wait(
         f"waiting for {name} to start as the only member: {detail}", reason=_REASON, operation=operation
     )

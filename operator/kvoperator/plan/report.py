@@ -15,10 +15,11 @@ from kvoperator.model.conditions import (
 )
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.quantity import quantity_text
-from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, to_timestamp
+from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, OperationType, to_timestamp
 from kvoperator.plan.bootstrap import last_known_members
 from kvoperator.plan.decision import START_S, Context, Decision
 from kvoperator.plan.quorum import quorum_of
+from kvoperator.plan.recovery import recovery_hint
 from kvoperator.plan.repair import faults
 from kvoperator.plan.view import Health
 
@@ -209,42 +210,25 @@ def _available(context: Context, decision: Decision) -> Condition:
             generation=generation,
         )
     known = len(observed.status.member_ids)
-    running = sum(pod.is_running for pod in observed.pods if pod.ordinal in observed.status.member_ids)
+    pods = [pod for pod in observed.pods if pod.ordinal in observed.status.member_ids]
+    running = sum(pod.is_running and not pod.is_node_lost for pod in pods)
+    nodes = "".join(f"; the node of {pod.name} doesn't report" for pod in pods if pod.is_node_lost)
     if known and running < quorum_of(known):
         return condition(
             ConditionType.AVAILABLE,
             False,
             "QuorumLost",
-            f"{running} of {known} members run; {quorum_of(known)} are needed{_recovery_hint(context)}",
+            f"{running} of {known} members run; {quorum_of(known)} are needed{nodes}{recovery_hint(context)}",
             generation=generation,
         )
     return condition(
         ConditionType.AVAILABLE,
         ConditionStatus.UNKNOWN,
         "Unreachable",
-        f"{running} of {known} members run, but no quorum of them answers"
-        + (f": {observed.member_problem}" if observed.member_problem else _recovery_hint(context)),
+        f"{running} of {known} members run, but no quorum of them answers{nodes}"
+        + (f": {observed.member_problem}" if observed.member_problem else recovery_hint(context)),
         generation=generation,
     )
-
-
-def _recovery_hint(context: Context) -> str:
-    """How much each member without a leader has applied, and how to recover from the one with the most."""
-    observed = context.observed
-    answers = {
-        n: one
-        for n, one in observed.statuses.items()
-        if n in observed.status.member_ids and one.leader_id is None
-    }
-    # Pods that were just stopped or scaled down may be on their way back.
-    if not answers or context.unavailable_s < START_S:
-        return ""
-    applied = ", ".join(
-        f"{context.pod_name(n)} has applied {one.applied_index}" for n, one in answers.items()
-    )
-    best = max(answers, key=lambda n: answers[n].applied_index)
-    command = context.command_to_annotate(names.ANNOTATION_RECOVER_FROM, best)
-    return f". {applied} log entries. If the other members are lost for good: {command}"
 
 
 def _progressing(
@@ -301,7 +285,9 @@ def _degraded(context: Context, decision: Decision, *, is_late: bool) -> Conditi
     bad = [
         f"{context.pod_name(ordinal)} is {view.health(member).value}{_why_away(context, ordinal)}"
         for ordinal, member in view.by_ordinal.items()
-        if not member.is_learner and view.health(member) is not Health.HEALTHY
+        if not member.is_learner
+        and view.health(member) is not Health.HEALTHY
+        and not _is_restarting(context, ordinal)
     ]
     if bad:
         return condition(
@@ -316,7 +302,17 @@ def _degraded(context: Context, decision: Decision, *, is_late: bool) -> Conditi
             generation=generation,
         )
     return condition(
-        ConditionType.DEGRADED, False, "AllHealthy", "every voter is healthy", generation=generation
+        ConditionType.DEGRADED, False, "AllHealthy", "no voter has failed", generation=generation
+    )
+
+
+def _is_restarting(context: Context, ordinal: int) -> bool:
+    """Whether a rollout is replacing this pod, and nothing has gone wrong so far."""
+    operation, pod = context.operation, context.observed.pod(ordinal)
+    if operation is None or operation.type is not OperationType.ROLLOUT or context.observed.obstacle(ordinal):
+        return False
+    return pod is None or (
+        not pod.is_node_lost and (pod.is_terminating or context.now_s - pod.created_s < START_S)
     )
 
 

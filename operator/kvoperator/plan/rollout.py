@@ -53,7 +53,9 @@ def roll_out(context: Context) -> Decision | None:
         moved = move_leader_off(context, ordinal, why="it will be restarted", operation=operation)
         if moved is not None:
             return replace(moved, reason="RollingOut")
-    why = "it still holds the volume with the snapshot" if pod.holds_backup else "its spec has changed"
+    why = "a restart was requested" if pod.spec_hash == context.wanted_hash else "its spec has changed"
+    if pod.holds_backup:
+        why = "it still holds the volume with the snapshot"
     action = DeletePod(name=pod.name, uid=pod.uid, why=why)
     return act(action, f"restarting {pod.name}", reason="RollingOut", operation=operation)
 

@@ -67,6 +67,7 @@ class Disk:
 
     member_id: int
     match: int = 0
+    forced_serial: int = 0
     is_damaged: bool = False
 
 
@@ -385,7 +386,9 @@ class World:
         is_new = annotations[names.ANNOTATION_INITIAL_STATE] == "new"
         if is_new and name not in founders:
             return 1
-        forced = annotations.get(names.ANNOTATION_FORCED_MEMBER, "")
+        container = pod["spec"]["containers"][0]
+        flags = dict(arg.partition("=")[::2] for arg in container.get("args", ()))
+        forced = flags.get("--force-new-cluster-member")
         if forced and (forced != name or disk is None):
             return 1
         if disk is None and self._may_found(pod):
@@ -419,8 +422,13 @@ class World:
             return None
         if disk.is_damaged:
             return 13
-        if forced:
-            self._force_new_cluster(disk)
+        environment = {one["name"]: one.get("value") for one in container.get("env", ())}
+        serial = int(environment.get("ETCD_FORCE_NEW_CLUSTER_SERIAL", 0))
+        if forced and (not serial or serial > disk.forced_serial):
+            disk.forced_serial = serial
+            self._force_new_cluster(
+                disk, Member(id=disk.member_id, peer_url=url, is_learner=False, name=name)
+            )
         if self.cluster is not None:
             self._require(disk.member_id not in self.cluster.given_up, f"{name} starts as a former member")
         if self.cluster is None or disk.member_id not in self.cluster.members:
@@ -434,7 +442,7 @@ class World:
         is_new = annotations.get(names.ANNOTATION_INITIAL_STATE) == "new"
         return is_new and annotations[names.ANNOTATION_INITIAL_CLUSTER] == f"{name}={self._peer_url(name)}"
 
-    def _force_new_cluster(self, disk: Disk) -> None:
+    def _force_new_cluster(self, disk: Disk, member: Member) -> None:
         """``--force-new-cluster``: the member alone forms the membership, and its log counts as committed."""
         assert self.cluster is not None
         others = set(self.cluster.members) - {disk.member_id}
@@ -444,8 +452,8 @@ class World:
         if others:
             self.say(f"{disk.member_id:x} forms a new cluster alone")
             self._require(not self.has_quorum(), "a recovery gives up members that still have a quorum")
-        self.cluster.members = {disk.member_id: self.cluster.members[disk.member_id]}
-        self.cluster.given_up |= others
+        self.cluster.members = {disk.member_id: self.cluster.members.get(disk.member_id, member)}
+        self.cluster.given_up = (self.cluster.given_up | others) - {disk.member_id}
         self.cluster.committed = disk.match
 
     def _run(self, pod: Manifest, member_id: int, claim_uid: str) -> None:

@@ -1,0 +1,149 @@
+"""Mistakes before, during and after a recovery from one member."""
+
+from collections.abc import Callable
+from copy import deepcopy
+from math import inf
+
+import pytest
+from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, STATEFUL_SETS, Manifest, ResourceType
+from kvoperator.model import names
+from kvtest.operator_admin import Administrator
+from kvtest.operator_world import NAME, NAMESPACE, World
+
+#: A recovery takes fewer passes than this.
+PASSES = 16
+
+
+class Outage(World):
+    """A cluster that loses its quorum."""
+
+    def get(self, resource: ResourceType, name: str = NAME) -> Manifest:
+        found = self.kube.find(resource, NAMESPACE, name)
+        assert found is not None
+        return found
+
+    async def turns(self, count: int, seconds: int = 1) -> None:
+        for _ in range(count):
+            self.now_s += seconds
+            self.run_controllers()
+            await self.operator_pass()
+
+    async def lose(self, *ordinals: int, is_damaged: bool = False) -> None:
+        for ordinal in ordinals:
+            pod = self.get(PODS, f"demo-{ordinal}")
+            self.disks[self.get(CLAIMS, f"data-demo-{ordinal}")["metadata"]["uid"]].is_damaged = is_damaged
+            self.backoff_until[pod["metadata"]["uid"]] = inf
+            self._stop(pod["metadata"]["uid"])
+            self.kube.update(PODS, pod, lambda one: one.update(status={"phase": "Running"}))
+        await self.turns(9, seconds=10)
+
+    def recover_from(self, ordinal: int) -> None:
+        Administrator(self)._annotate(names.ANNOTATION_RECOVER_FROM, f"demo-{ordinal}")
+
+    def edit_stateful_set(self, **spec: object) -> None:
+        self.kube.update(STATEFUL_SETS, self.get(STATEFUL_SETS), lambda one: one["spec"].update(spec))
+
+    def remove_labels(self) -> None:
+        for pod in list(self.kube.all(PODS, NAMESPACE)):
+            self.kube.update(PODS, pod, lambda one: one["metadata"].update(labels={}))
+
+    async def reach(self, step: str) -> None:
+        for _ in range(PASSES):
+            await self.turns(1)
+            if self.status()["operation"]["step"] == step:
+                return
+        pytest.fail(self.describe())
+
+    def has_forced_pod(self) -> bool:
+        return any("--force-new-cluster" in str(pod["spec"]) for pod in self.kube.all(PODS, NAMESPACE))
+
+
+async def healthy(replicas: int = 3) -> Outage:
+    world = Outage(21, replicas=replicas)
+    await world.settle()
+    await world.turns(3)
+    return world
+
+
+MISTAKES: dict[str, Callable[[Outage], object]] = {
+    "scale up": lambda world: world.edit_stateful_set(replicas=3),
+    "scale down": lambda world: world.edit_stateful_set(replicas=0),
+    "delete the StatefulSet": lambda world: world.kube.remove(STATEFUL_SETS, world.get(STATEFUL_SETS)),
+    "remove labels": Outage.remove_labels,
+    "ask again": lambda world: world.recover_from(1),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mistake", MISTAKES)
+async def test_a_recovery_completes_after_a_mistake_in_any_pass(mistake: str) -> None:
+    for passes in range(1, PASSES):
+        print(f"after {passes} passes")
+        world = await healthy()
+        await world.lose(0, 2, is_damaged=True)
+        world.recover_from(1)
+        await world.turns(passes)
+        MISTAKES[mistake](world)
+        await world.settle()
+        assert not world.has_forced_pod()
+
+
+@pytest.mark.parametrize("step", ["StopPod", "StartPod", "DiscardVolume"])
+async def test_if_the_chosen_volume_is_deleted_the_others_are_kept_and_can_be_chosen(step: str) -> None:
+    world = await healthy()
+    await world.lose(1, 2)
+    world.recover_from(0)
+    await world.reach(step)
+    world.kube.mark_deleted(CLAIMS, world.get(CLAIMS, "data-demo-0"))
+    await world.turns(PASSES, seconds=10)
+    assert "To recover from another member" in world.condition("Degraded")["message"]
+    if pod := world.kube.find(PODS, NAMESPACE, "demo-0"):
+        world.kube.mark_deleted(PODS, pod)
+        await world.turns(3)
+    world.recover_from(1)
+    await world.settle()
+
+
+@pytest.mark.parametrize("restarted", ["demo-0", "demo-1"])
+async def test_kubectl_rollout_undo_does_not_repeat_a_recovery(restarted: str) -> None:
+    world = await healthy()
+    await world.lose(1, 2)
+    world.recover_from(0)
+    await world.reach("DiscardVolume")
+    template = deepcopy(world.get(STATEFUL_SETS)["spec"]["template"])
+    await world.settle()
+    world.change_spec({"paused": True})
+    world.edit_stateful_set(template=template)
+    world.kube.mark_deleted(PODS, world.get(PODS, restarted))
+    await world.turns(5)
+    assert world.has_forced_pod()
+    world.change_spec({"paused": False})
+    await world.settle()
+    assert not world.has_forced_pod()
+
+
+async def test_a_member_is_refused_if_another_one_has_applied_more() -> None:
+    world = await healthy(5)
+    world._stop(world.get(PODS, "demo-0")["metadata"]["uid"])
+    world.commit(500)
+    await world.lose(2, 3, 4)
+    world.recover_from(0)
+    await world.turns(3)
+    assert any("would lose writes" in event["message"] for event in world.kube.all(EVENTS, NAMESPACE))
+    assert "operation" not in world.status()
+
+
+async def test_in_a_partition_the_status_points_to_the_network() -> None:
+    world = await healthy()
+    world.cluster.leader, world.elect = None, lambda: None
+    await world.lose()
+    assert "port 2380" in world.condition("Available")["message"]
+    assert "recover-from" not in world.condition("Available")["message"]
+
+
+async def test_if_the_last_copy_is_on_a_deleted_claim_the_status_says_how_to_keep_it() -> None:
+    world = await healthy()
+    await world.lose(1, 2)
+    world.kube.mark_deleted(CLAIMS, world.get(CLAIMS, "data-demo-0"))
+    await world.turns(3, seconds=10)
+    assert world.condition("Available")["message"].endswith("PersistentVolume to Retain")
