@@ -88,6 +88,7 @@ def terminal(directory: Path, output: Path, *command: str) -> Iterator[subproces
         for document, found in groupby(filter(is_run, COMMANDS), lambda block: block.document)
     ],
 )
+@pytest.mark.slow
 def test_the_commands_of_a_document_work(
     commands: list[Block], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

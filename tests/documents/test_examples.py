@@ -54,6 +54,7 @@ def test_each_job_is_done_once(kv: Client, start: Start) -> None:
     assert done == [f"doing job {number}" for number in range(10)]
 
 
+@pytest.mark.slow
 def test_another_process_becomes_the_leader_when_the_leader_dies(start: Start) -> None:
     first, first_output = start("leader.py", "first")
     wait_until(lambda: first_output() == "first leads\n", what="the first process leads")

@@ -14,6 +14,7 @@ POINTS = 6
 
 
 @pytest.mark.parametrize("operation", [pytest.param(one, id=one.name) for one in OPERATIONS])
+@pytest.mark.slow
 async def test_an_operator_that_fails_at_any_point_finishes_without_more_disturbance(
     operation: Operation,
 ) -> None:

@@ -1181,5 +1181,6 @@ def test_a_prefix_cannot_read_the_agents_credentials() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 async def test_no_manual_change_makes_the_operator_delete_data(seed: int) -> None:
     await spend_day(seed)

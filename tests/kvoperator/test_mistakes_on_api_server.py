@@ -88,6 +88,7 @@ class Day(RuleBasedStateMachine):
 
 
 @pytest.mark.timeout(200 * DAYS)
+@pytest.mark.slow
 def test_no_manual_change_makes_the_operator_delete_data(
     api_server: ApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -58,7 +58,7 @@ def drift(wanted: object, live: object, path: str = "") -> str | None:
     These are not drift: fields that the API server adds (defaults, status, other managers' fields),
     quantities written differently, and zero values (false, 0, "", empty) that the server leaves out.
     """
-    if not wanted and live is None:
+    if wanted == live or (not wanted and live is None):
         return None
     if isinstance(wanted, Mapping):
         if not isinstance(live, Mapping):
@@ -72,9 +72,7 @@ def drift(wanted: object, live: object, path: str = "") -> str | None:
         return None
     if isinstance(wanted, list | tuple):
         return _list_drift(list(wanted), live, path)
-    if wanted == live or same_quantity(wanted, live):
-        return None
-    return path
+    return None if same_quantity(wanted, live) else path
 
 
 def _list_drift(wanted: list[Any], live: object, path: str) -> str | None:
