@@ -72,6 +72,9 @@ SWEEPS = {
     "leases": Sweep("leases", "leases", sweeps.leases),
     "long-work": Sweep("long work", "long_work", sweeps.long_work),
     "long-work-objects": Sweep("long work on objects", "long_work_objects", kubernetes_sweeps.long_work),
+    "long-work-alone": Sweep(
+        "long work on one member", "long_work_objects", kubernetes_sweeps.long_work_alone
+    ),
 }
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import math
 import random
 import ssl
 import statistics
@@ -23,6 +24,7 @@ from sweeps import (
     MIB,
     WATCH,
     Measured,
+    Prober,
     Sizes,
     all_ready,
     call,
@@ -35,9 +37,11 @@ from sweeps import (
     read_pages,
     read_stream,
     restarted,
+    revision_of,
     times,
     until_ready,
     value_of,
+    while_working,
 )
 
 OBJECT_BYTES = 20_000
@@ -130,6 +134,41 @@ async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerat
     """Three members with x objects. Measures the longest put during long operations."""
     for count in sizes.long_work_objects:
         yield count, await puts_during_long_work(command, directory, _store, count, listed=500)
+
+
+async def long_work_alone(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """Like ``long_work`` with one member, for stores that don't fit on the disk three times."""
+    for count in sizes.long_work_objects:
+        with running_cluster(command, 1, directory / str(count)) as cluster:
+            await until_ready(cluster)
+            async with connected(cluster.endpoints[0], 4) as opened:
+                await _store(opened, 0, count)
+            yield count, await _puts_during_upkeep(cluster, count)
+
+
+async def _puts_during_upkeep(cluster: Cluster, count: int) -> dict[str, float]:
+    async def compact() -> None:
+        request = pb.CompactionRequest(revision=await revision_of(worker), physical=True)
+        await call(worker, KV + "Compact", request)
+
+    async def until_freed() -> None:
+        before_bytes = math.inf
+        while (disk_bytes := await asyncio.to_thread(cluster.disk_bytes)) < before_bytes:
+            before_bytes = disk_bytes
+            await asyncio.sleep(5)
+
+    async with connected(cluster.endpoints[0], 2) as [probed, worker]:
+        await _random_changes([worker], count)(total=count // 10)
+        works: dict[str, Callable[[], Any]] = {
+            "nothing": lambda: asyncio.sleep(10),
+            "compaction": compact,
+            "freeing": until_freed,
+            "pages": lambda: read_pages(worker, count),
+            "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),
+        }
+        figures = await while_working(works, Prober(probed, count))
+    figures |= {"memory_mib": cluster.resident_bytes() / MIB, "disk_mib": cluster.disk_bytes() / MIB}
+    return figures | await restarted(cluster)
 
 
 # Leases.
@@ -270,8 +309,12 @@ async def _renewals(opened: list[Connection], sizes: Sizes, watches: int = 0) ->
 
 
 async def _changes(opened: list[Connection], sizes: Sizes) -> _Load:
-    count, chance = sizes.objects[-1], random.Random(5)
-    await _store(opened, 0, count)
+    await _store(opened, 0, sizes.objects[-1])
+    return _random_changes(opened, sizes.objects[-1])
+
+
+def _random_changes(opened: list[Connection], count: int) -> _Load:
+    chance = random.Random(5)
     return functools.partial(
         closed_loop, opened, KV + "Put", lambda _: _put_object(chance.randrange(count)), clients=16
     )

@@ -91,7 +91,6 @@ MOST_KEYS = {
     "restart, s": "restart_s",
     "resident memory after it, MiB": "memory_after_restart_mib",
 }
-WORKS = ("nothing", "list", "pages", "compaction", "snapshot", "defragmentation", "catch_up", "delete")
 
 #: More is better for these figures, less for all others.
 _RATES = ("_per_s",)
@@ -187,7 +186,8 @@ def _most_keys(results: Results) -> list[str]:
 def _long_work(results: Results, sweep: str) -> list[str]:
     lines = [f"| {sweep} | longest put, ms | p99, ms | failed puts | takes, s |", "|---|---|---|---|---|"]
     x = max(point.x for _, point in _all(results) if point.sweep == sweep)
-    for work in WORKS:
+    names = (name for _, point in _all(results) if point.sweep == sweep for name in point.figures)
+    for work in dict.fromkeys(name.removesuffix("_failed") for name in names if name.endswith("_failed")):
         cells = [
             _cell(results, sweep, x, f"{work}_{figure}")
             for figure in ("put_max_ms", "put_p99_ms", "failed", "s")

@@ -591,7 +591,7 @@ async def _keep_alive(opened: list[Connection], count: int, duration_s: float) -
     return result
 
 
-class _Prober:
+class Prober:
     """Sends a put every 5 ms without waiting for the answers."""
 
     INTERVAL_S = 0.005
@@ -681,11 +681,11 @@ async def puts_during_long_work(
                 "catch_up": catch_up,
                 "delete": lambda: call(worker, KV + "DeleteRange", pb.DeleteRangeRequest(**some)),
             }
-            figures = await _while_working(works, _Prober(probed, stored))
+            figures = await while_working(works, Prober(probed, stored))
         return figures | await restarted(cluster, follower)
 
 
-async def _while_working(works: dict[str, Callable[[], Any]], prober: _Prober) -> dict[str, float]:
+async def while_working(works: dict[str, Callable[[], Any]], prober: Prober) -> dict[str, float]:
     figures: dict[str, float] = {}
     try:
         for name, work in works.items():
