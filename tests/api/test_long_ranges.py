@@ -299,7 +299,7 @@ async def test_a_large_answer_is_joined_in_a_thread(
 ) -> None:
     await fill(served)
     before = await served.client.kv("KV/Range", EVERYTHING)
-    monkeypatch.setattr("kvnode.api.wrapped_call.LARGE_BYTES", 100)
+    monkeypatch.setattr("kvnode.api.wrapped_call.THREAD_BYTES", 100)
     assert await served.client.kv("KV/Range", EVERYTHING) == before
     request = pb.TxnRequest(success=[pb.RequestOp(request_range=EVERYTHING)])
     assert (await served.client.kv("KV/Txn", request)).responses[0].response_range.kvs == before.kvs

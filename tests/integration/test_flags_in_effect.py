@@ -4,6 +4,7 @@ import json
 import os
 import socket
 import stat
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -65,20 +66,21 @@ def test_only_the_named_member_can_continue_alone(trio: ClusterProcesses) -> Non
     assert run_kvctl([trio[0].client_url], "get", "k").text == "k\nv\n"
 
 
-def test_with_a_serial_a_forgotten_flag_removes_no_new_members(cluster: MakeCluster) -> None:
+def test_an_outdated_request_to_continue_alone_removes_no_member(cluster: MakeCluster) -> None:
     member = cluster(1)[0]
+    created_s = int(time.time())
 
-    def members_after_forcing(serial: int) -> int:
+    def members_after_forcing(later_s: int) -> int:
+        if len(members_of(member)) == 1:
+            learner = ("m2", "--peer-urls=http://127.0.0.1:1", "--learner")
+            assert run_kvctl([member.client_url], "member", "add", *learner).code == 0
         member.kill()
-        member.flags |= {"force-new-cluster": "true", "force-new-cluster-serial": str(serial)}
+        member.flags |= {"force-new-cluster": "true", "force-new-cluster-time": str(created_s + later_s)}
         member.start()
         member.wait_serving()
         return len(members_of(member))
 
-    assert members_after_forcing(10) == 1
-    learner = ("m2", "--peer-urls=http://127.0.0.1:1", "--learner")
-    assert run_kvctl([member.client_url], "member", "add", *learner).code == 0
-    assert [members_after_forcing(serial) for serial in (10, 9, 11)] == [2, 2, 1]
+    assert [members_after_forcing(later_s) for later_s in (-600, 10, 10, 11)] == [2, 1, 2, 1]
 
 
 def test_a_learner_can_continue_alone_too(cluster: MakeCluster) -> None:

@@ -122,6 +122,26 @@ async def test_kubectl_rollout_undo_does_not_repeat_a_recovery(restarted: str) -
     assert not world.has_forced_pod()
 
 
+async def test_a_restored_stateful_set_does_not_repeat_a_recovery_during_an_election() -> None:
+    world = await healthy()
+    await world.lose(1, 2)
+    world.recover_from(0)
+    await world.reach("DiscardVolume")
+    saved = deepcopy(world.get(STATEFUL_SETS))
+    await world.settle()
+    members = set(world.cluster.members)
+    world.edit_stateful_set(template=saved["spec"]["template"])
+    annotations = saved["metadata"]["annotations"]
+    world.kube.update(
+        STATEFUL_SETS, world.get(STATEFUL_SETS), lambda one: one["metadata"].update(annotations=annotations)
+    )
+    world.cluster.leader, world.elect = None, lambda: None
+    await world.turns(PASSES)
+    del world.elect
+    await world.settle()
+    assert set(world.cluster.members) == members
+
+
 async def test_a_member_is_refused_if_another_one_has_applied_more() -> None:
     world = await healthy(5)
     world._stop(world.get(PODS, "demo-0")["metadata"]["uid"])
@@ -129,7 +149,7 @@ async def test_a_member_is_refused_if_another_one_has_applied_more() -> None:
     await world.lose(2, 3, 4)
     world.recover_from(0)
     await world.turns(3)
-    assert any("would lose writes" in event["message"] for event in world.kube.all(EVENTS, NAMESPACE))
+    assert any("could lose writes" in event["message"] for event in world.kube.all(EVENTS, NAMESPACE))
     assert "operation" not in world.status()
 
 

@@ -11,7 +11,7 @@ from kvnode.status import StatusCode
 __all__ = ["AwaitedCall", "WrappedCall"]
 
 #: Parts of a larger answer are joined in a thread: that takes 2 ms for each MiB, and doesn't need the GIL.
-LARGE_BYTES: Final = 4 * 2**20
+THREAD_BYTES: Final = 4 * 2**20
 
 _Wrapped = TypeVar("_Wrapped", bound=Call)
 
@@ -64,7 +64,7 @@ class AwaitedCall(WrappedCall[Call]):
         return await self.answer
 
     def reply(self, payload: bytes, rest: Sequence[bytes] = ()) -> None:
-        if sum(map(len, rest)) > LARGE_BYTES:
+        if sum(map(len, rest)) > THREAD_BYTES:
             joining = asyncio.get_running_loop().run_in_executor(None, b"".join, (payload, *rest))
             joining.add_done_callback(self._joined)
         elif not self.answer.done():

@@ -249,7 +249,7 @@ def encode_pairs(
 ) -> tuple[bytes, int]:
     """Return the ``kvs`` field of a serialized RangeResponse, and how many pairs it has.
 
-    Takes no further version once the records have more than ``limit_bytes``.
+    Stops after the record that takes the total above ``limit_bytes``.
     """
     parts: list[bytes] = []
     for key, packed in versions:

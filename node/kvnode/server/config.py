@@ -306,10 +306,10 @@ class NodeConfig:
     force_new_cluster_member: str = flag(
         "", "Like --force-new-cluster, for the member with this name. Other members refuse to start."
     )
-    force_new_cluster_serial: int = flag(
+    force_new_cluster_time: int = flag(
         "0",
-        "Make the two flags above work only once: they are ignored unless this number is higher than the last"
-        " time. With 0, they work at every start.",
+        "When the new cluster was requested, in seconds since 1970. The member ignores the request if its"
+        " data directory is newer, or if it has carried out this request or a later one. 0 means now.",
         at_least="0",
     )
     unsafe_no_fsync: bool = flag(

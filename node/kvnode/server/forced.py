@@ -6,7 +6,6 @@ acknowledged, and none contradicts one that was.
 """
 
 import logging
-from pathlib import Path
 
 from kvnode.apply.applier import read_applied
 from kvnode.apply.membership import MemberChange, Membership, decode_member_change, encode_member_change
@@ -20,8 +19,7 @@ from kvnode.raft.types import (
     encode_conf_change,
 )
 from kvnode.server.errors import StartError
-from kvnode.storage.data_dir import OpenData
-from kvnode.storage.directories import sync_directory
+from kvnode.storage.data_dir import DataDirectory, OpenData
 
 __all__ = ["force_alone"]
 
@@ -31,20 +29,18 @@ _PAGE_BYTES = 1 << 20
 log = logging.getLogger(__name__)
 
 
-def force_alone(opened: OpenData, member_id: int, data_dir: Path, serial: int) -> None:
-    """Make a stopped member the only one of its cluster, unless ``serial`` shows that this was done before.
+def force_alone(opened: OpenData, member_id: int, data: DataDirectory, requested_s: int) -> None:
+    """Make a stopped member the only one of its cluster, unless the request is outdated.
 
     Raises:
         StartError: According to its data, this member was removed.
     """
-    mark = data_dir / f"forced-{serial:020d}"
-    if serial and any(used >= mark for used in data_dir.glob("forced-*")):
-        log.warning("--force-new-cluster is ignored: --force-new-cluster-serial=%d is not new", serial)
+    if 0 < requested_s <= data.last_founded_s():
+        log.warning("--force-new-cluster is ignored, because --force-new-cluster-time is too old")
         return
     _remove_others(opened, member_id)
-    if serial:
-        mark.touch(0o600)
-        sync_directory(data_dir)
+    if requested_s:
+        data.record_forced(requested_s)
 
 
 def _remove_others(opened: OpenData, member_id: int) -> None:

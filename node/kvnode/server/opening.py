@@ -49,7 +49,7 @@ async def open_databases(
             own = Membership.open(opened.state_engine).get(identity.member_id)
             check_owner(config, identity.cluster_id, own)
             if config.force_new_cluster or forced:
-                force_alone(opened, identity.member_id, data.path, config.force_new_cluster_serial)
+                force_alone(opened, identity.member_id, data, config.force_new_cluster_time)
         except BaseException:
             opened.close()
             raise

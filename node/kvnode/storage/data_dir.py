@@ -5,6 +5,7 @@ Layout::
     lock                 held by flock while a process uses the directory
     identity.json        cluster and member ID; written last, so its presence means that all is complete
     removed              tombstone: the cluster removed this member
+    forced               the --force-new-cluster-time of the last request that this member carried out
     log/                 a write-ahead log: the Raft log, and the name of its state generation
     state-<generation>/  LevelDB: the state; ``values`` in it has links to the log's files with large values
 
@@ -51,6 +52,7 @@ __all__ = [
 _FORMAT_VERSION: Final = 4
 _READABLE_VERSIONS: Final = (3, 4)
 _LOCK: Final = "lock"
+_FORCED: Final = "forced"
 _IDENTITY: Final = "identity.json"
 _REMOVED: Final = "removed"
 _LOG: Final = "log"
@@ -278,6 +280,14 @@ class DataDirectory:
     def state_path(self, generation: str) -> Path:
         return self.path / f"{_STATE_PREFIX}{generation}"
 
+    def last_founded_s(self) -> float:
+        """Return when this member was created, or last asked to continue alone."""
+        forced = self.path / _FORCED
+        return float(forced.read_text()) if forced.exists() else (self.path / _IDENTITY).stat().st_mtime
+
+    def record_forced(self, requested_s: int) -> None:
+        _write_file(self.path / _FORCED, b"%d\n" % requested_s)
+
     def stage_state(self) -> tuple[str, Engine]:
         """Return a new, empty generation to receive a snapshot into.
 
@@ -395,7 +405,7 @@ def _lock(path: Path) -> int:
 def _is_ours(name: str) -> bool:
     return (
         name in _HARMLESS
-        or name in (_LOG, _REMOVED)
+        or name in (_LOG, _REMOVED, _FORCED)
         or name.endswith(_TEMPORARY_SUFFIX)
         or _STATE_PATTERN.fullmatch(name) is not None
     )

@@ -107,7 +107,7 @@ class SegmentedLog(Protocol):
 
 
 class ValueFile:
-    """A linked segment."""
+    """A linked segment, or a file with a snapshot's values."""
 
     __slots__ = ("deleted_at", "is_checked", "number", "path", "revision", "size_bytes", "used_bytes")
 

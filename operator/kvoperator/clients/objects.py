@@ -82,11 +82,11 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # A policy may add a volume of this name to every pod, but hardly one with a claim.
-        forced_member=_forced_in(pod["spec"]),
         holds_backup=any(
             one.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in one
             for one in pod["spec"].get("volumes") or ()
         ),
+        forced_member=_forced_in(pod["spec"]),
         role=labels.get(names.LABEL_ROLE),
         is_selected=names.selector_labels(cluster).items() <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),
@@ -192,6 +192,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         storage_class=claim.get("storageClassName"),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
         forced_member=_forced_member(stateful_set),
+        recovery_started_s=_recovery_started_s(spec.get("template", {}).get("spec", {})),
         has_tls="=https://" in initial_cluster if initial_cluster else None,
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
         is_terminating="deletionTimestamp" in metadata,
@@ -206,6 +207,14 @@ def _forced_member(stateful_set: Mapping[str, Any]) -> str:
     """
     name: str = (stateful_set["metadata"].get("annotations") or {}).get(names.ANNOTATION_FORCED_MEMBER, "")
     return name if name and name == _forced_in(stateful_set["spec"]["template"]["spec"]) else ""
+
+
+def _recovery_started_s(pod_spec: Mapping[str, Any]) -> float | None:
+    variables = (variable for one in pod_spec.get("containers", ()) for variable in one.get("env") or ())
+    text = next(
+        (one.get("value", "") for one in variables if one["name"] == names.RECOVERY_TIME_VARIABLE), ""
+    )
+    return float(text) if text.isdecimal() else None
 
 
 def _forced_in(pod_spec: Mapping[str, Any]) -> str:

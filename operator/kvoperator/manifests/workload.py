@@ -64,8 +64,8 @@ class WorkloadInputs:
     restarted_at: str = ""
     forced_member: str = ""
     """During a recovery: the member that continues alone. No other member may start."""
-    recovery_serial: int = 0
-    """Higher for each recovery. With it, the member ignores an old pod template that somebody restores."""
+    recovery_started_s: int = 0
+    """With this, the member ignores the pod template of an earlier recovery, if somebody restores it."""
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
 
@@ -293,7 +293,7 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
     if inputs.forced_member:
         # Not as a flag, because members of version 0.1.0 would refuse to start.
         container["env"].append(
-            {"name": "ETCD_FORCE_NEW_CLUSTER_SERIAL", "value": str(inputs.recovery_serial)}
+            {"name": names.RECOVERY_TIME_VARIABLE, "value": str(inputs.recovery_started_s)}
         )
     if spec.image.pull_policy:
         container["imagePullPolicy"] = spec.image.pull_policy

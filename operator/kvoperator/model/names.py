@@ -39,6 +39,7 @@ __all__ = [
     "METRICS_PORT",
     "OPERATED_LABELS",
     "PEER_PORT",
+    "RECOVERY_TIME_VARIABLE",
     "SNAPSHOT_PLURAL",
     "VERSION",
     "claim_name",
@@ -84,6 +85,8 @@ ANNOTATION_IDENTITY: Final = f"{GROUP}/identity"
 """On a KVCluster: its namespace and cluster ID. A backup contains annotations, but no status."""
 ANNOTATION_FORCED_MEMBER: Final = f"{GROUP}/forced-member"
 """During a recovery, on the StatefulSet and on the volume claims that are given up: the chosen member."""
+RECOVERY_TIME_VARIABLE: Final = "ETCD_FORCE_NEW_CLUSTER_TIME"
+"""During a recovery, in the members' environment: when it began."""
 ANNOTATION_KUBECTL_RESTART: Final = "kubectl.kubernetes.io/restartedAt"
 ANNOTATION_MEMBER_ID: Final = f"{GROUP}/member-id"
 """On a volume claim: the ID of the member whose data it holds, as reported by that member."""

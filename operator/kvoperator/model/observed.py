@@ -150,6 +150,7 @@ class ObservedWorkload:
     initial_state: str | None = None
     forced_member: str = ""
     """During a recovery, the only member that the pod template allows to start."""
+    recovery_started_s: float | None = None
     has_tls: bool | None = None
     """Whether the members use TLS. None if the StatefulSet doesn't show it."""
     restarted_at: str | None = None

@@ -95,13 +95,11 @@ class Context:
         """For messages. The namespace matters: another one may have a cluster of the same name."""
         return f"kubectl delete pvc {claim.name} -n {self.observed.namespace}"
 
-    def command_to_annotate(self, annotation: str, ordinal: int) -> str:
-        """For messages: a request to the operator that names a member."""
+    def command_to_annotate(self, annotation: str, ordinal: int | None) -> str:
+        """For messages: a request to the operator that names a member. None gives a placeholder."""
+        member = "<pod>" if ordinal is None else self.pod_name(ordinal)
         observed = self.observed
-        return (
-            f"kubectl annotate kvcluster {observed.name} {annotation}={self.pod_name(ordinal)} "
-            f"-n {observed.namespace}"
-        )
+        return f"kubectl annotate kvcluster {observed.name} {annotation}={member} -n {observed.namespace}"
 
     def wait_for_deletion(self, claim: ObservedClaim) -> str:
         """For messages. Any pod can hold up the deletion, such as one that makes backups."""

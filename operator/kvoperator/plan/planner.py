@@ -193,7 +193,7 @@ def _context(spec: ClusterSpec, observed: Observed, now_s: float) -> Context:
             ip_families=_ip_families(observed),
             restarted_at=restarted_at,
             forced_member=recovery.forced_member(observed),
-            recovery_serial=int(observed.status.operation.started_s) if observed.status.operation else 0,
+            recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
             restore=None if source is None else storage_of(source, is_read_only=True),
             restore_sha256=sha256,
         )

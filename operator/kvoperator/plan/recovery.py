@@ -26,7 +26,7 @@ from kvoperator.plan.decision import (
     wait,
 )
 from kvoperator.plan.membership import scale_to
-from kvoperator.plan.quorum import quorum_of
+from kvoperator.plan.quorum import quorum_of, tolerates_restart
 from kvoperator.plan.request import accept, refuse, request_of, under_way
 from kvoperator.plan.view import Health
 
@@ -57,16 +57,18 @@ def forced_member(observed: Observed) -> str:
 
 
 def without_finished_recovery(observed: Observed) -> Observed:
-    """Take a recovery out of an old status that somebody has restored, so that it doesn't run a second time.
-
-    It has finished if a member has run on a volume that was created after it began.
-    """
+    """Take a recovery out of a restored old status, so that it doesn't run a second time."""
     operation = observed.status.operation
     if operation is None or operation.type is not OperationType.RECOVER:
         return observed
-    if any(one.member_id is not None and one.created_s > operation.started_s for one in observed.claims):
+    if _has_finished(observed, operation.started_s):
         return replace(observed, status=replace(observed.status, operation=None))
     return observed
+
+
+def _has_finished(observed: Observed, started_s: float) -> bool:
+    """Whether a member has run on a volume that was created after a recovery began."""
+    return any(one.member_id is not None and one.created_s > started_s for one in observed.claims)
 
 
 def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) -> Observed:
@@ -76,7 +78,9 @@ def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) 
     StatefulSet still shows the recovery. If it was deleted with the KVCluster, the volumes do.
     """
     workload, operation = observed.workload, observed.status.operation
-    chosen = workload.forced_member if workload is not None and workload.is_owned else ""
+    chosen = ""
+    if workload and workload.is_owned and not _has_finished(observed, workload.recovery_started_s or now_s):
+        chosen = workload.forced_member
     marks = {one.forced_member for one in observed.claims if one.cluster_uid == observed.uid} - {""}
     if not chosen and len(marks) == 1:
         chosen = marks.pop()
@@ -94,7 +98,7 @@ def with_forgotten_recovery(observed: Observed, now_s: float, timeout_s: float) 
 
 
 def _has_quorum_of_several(membership: Membership | None) -> bool:
-    """Whether several members have a quorum, so that no member must be given up.
+    """Whether several members have a quorum, in which case the recovery must not remove any member.
 
     The quorum has come back, or somebody restored an old status. A learner that somebody adds during the
     recovery can't start, and doesn't count.
@@ -132,8 +136,8 @@ def take_recover_request(context: Context) -> Decision | None:
         return refuse(context, request, "it has no volume")
     applied = _candidates(context)
     if ordinal in applied and applied[ordinal] < max(applied.values()):
-        why = f"it would lose writes: {_applied_text(context)}. To rule a member out, delete its volume claim"
-        return refuse(context, request, why)
+        advice = "To rule a member out, keep its pod from running"
+        return refuse(context, request, f"it could lose writes: {_applied_text(context)}. {advice}")
     return accept(context, request, ordinal, reason=_REASON)
 
 
@@ -147,8 +151,8 @@ def recovery_hint(context: Context) -> str:
     hint = "" if applied or not leaderless else f". {_how_to_keep_volume(context, min(leaderless))}"
     if len(leaderless) >= max(2, quorum_of(len(context.observed.status.member_ids))):
         hint += (
-            ". Enough members run, but they elect no leader. Check that they reach each other on port 2380: "
-            "NetworkPolicies, DNS, peer certificates"
+            ". Enough members are running, but they can't elect a leader. Check that they reach each other "
+            "on port 2380: NetworkPolicies, DNS, peer certificates"
         )
     if not applied or _ready_quorum(context):
         return hint
@@ -186,14 +190,16 @@ def _ready_quorum(context: Context) -> str:
     """The names of the ready pods, if they can form a quorum. Perhaps only the operator can't reach it."""
     known = context.observed.status.member_ids
     ready = [pod.name for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)]
-    return ", ".join(ready) if len(ready) >= quorum_of(len(known)) and not _is_outvoted(context) else ""
+    return (
+        ", ".join(ready) if len(ready) >= quorum_of(len(known)) and not _needs_unknown_voters(context) else ""
+    )
 
 
-def _is_outvoted(context: Context) -> bool:
+def _needs_unknown_voters(context: Context) -> bool:
     """Whether the members that are left have no leader, so that they need the votes of unknown members.
 
-    A voter that somebody adds by hand counts for the quorum even if it never starts. It stops a single member
-    at once, and three members when one of them is lost.
+    A voter that somebody adds by hand counts for the quorum even if it never starts. A one-member cluster
+    then loses its quorum at once, and a three-member cluster after one failure.
     """
     known, leaderless = context.observed.status.member_ids, _leaderless(context)
     ready = {pod.ordinal for pod in context.observed.pods if pod.ordinal in known and _is_ready(pod)}
@@ -204,9 +210,9 @@ def _is_outvoted(context: Context) -> bool:
 def _can_choose_again(context: Context, begun: Operation) -> bool:
     """Whether the chosen member can't serve, so that the user may start the recovery again."""
     if begun.step is Step.RESTART_POD:
-        return len(context.observed.status.member_ids) == 1 and _is_outvoted(context)
+        return len(context.observed.status.member_ids) == 1 and _needs_unknown_voters(context)
     pod = context.observed.pod(begun.ordinal)
-    is_stuck = pod is None or not pod.is_running or _is_outvoted(context)
+    is_stuck = pod is None or not pod.is_running or _needs_unknown_voters(context)
     return (begun.step is Step.START_POD and is_stuck) or _has_lost_volume(context, begun)
 
 
@@ -216,11 +222,7 @@ def _has_lost_volume(context: Context, begun: Operation) -> bool:
 
 
 def _how_to_choose_again(context: Context) -> str:
-    observed = context.observed
-    return (
-        f"To recover from another member: kubectl annotate kvcluster {observed.name} "
-        f"{ANNOTATION_RECOVER_FROM}=<pod> -n {observed.namespace}"
-    )
+    return f"To recover from another member: {context.command_to_annotate(ANNOTATION_RECOVER_FROM, None)}"
 
 
 def _is_ready(pod: ObservedPod) -> bool:
@@ -228,21 +230,33 @@ def _is_ready(pod: ObservedPod) -> bool:
 
 
 def delete_pods_of_other_steps(context: Context) -> Decision | None:
-    """Delete a pod that has the recovery's flag and must not, or the other way round.
+    """Delete a pod whose --force-new-cluster-member doesn't match the current step.
 
     Such pods remain if somebody scales the StatefulSet, removes labels, or runs `kubectl rollout undo`.
     """
     observed, wanted = context.observed, forced_member(context.observed)
     if observed.workload is None or observed.workload.forced_member != wanted:
         return None
+    others = (claim for claim in context.own_claims if context.pod_name(claim.ordinal) != wanted)
+    if wanted and not all(claim.forced_member for claim in others):
+        return None  # nobody has given up these members, so they may still restore the quorum
     # The chosen member comes last, so that it doesn't continue alone while others run.
     for pod in sorted(observed.pods, key=lambda pod: pod.name == wanted):
-        claim = observed.claim(pod.ordinal)
-        if pod.forced_member != wanted and not pod.is_terminating and not (claim and claim.is_terminating):
+        if pod.forced_member != wanted and _may_restart(context, pod):
             why = "a recovery needs other flags" if wanted else "it still has the flags of a recovery"
             action = DeletePod(name=pod.name, uid=pod.uid, why=why)
             return act(action, f"restarting {pod.name}", reason=_REASON)
     return None
+
+
+def _may_restart(context: Context, pod: ObservedPod) -> bool:
+    view, claim = context.view, context.observed.claim(pod.ordinal)
+    if pod.is_terminating or (claim is not None and claim.is_terminating):
+        return False
+    member = view.by_ordinal.get(pod.ordinal)
+    if member is None or member.id not in view.healthy_ids or len(view.voter_ids) == 1:
+        return True
+    return tolerates_restart(member.id, view.voter_ids, view.healthy_ids)
 
 
 def recover(context: Context) -> Decision | None:

@@ -212,7 +212,7 @@ def _available(context: Context, decision: Decision) -> Condition:
     known = len(observed.status.member_ids)
     pods = [pod for pod in observed.pods if pod.ordinal in observed.status.member_ids]
     running = sum(pod.is_running and not pod.is_node_lost for pod in pods)
-    nodes = "".join(f"; the node of {pod.name} doesn't report" for pod in pods if pod.is_node_lost)
+    nodes = "".join(f"; the node of {pod.name} is unreachable" for pod in pods if pod.is_node_lost)
     if known and running < quorum_of(known):
         return condition(
             ConditionType.AVAILABLE,

@@ -67,7 +67,7 @@ class Disk:
 
     member_id: int
     match: int = 0
-    forced_serial: int = 0
+    last_founded_s: float = 0
     is_damaged: bool = False
 
 
@@ -416,16 +416,16 @@ class World:
             if not self.commit():
                 return 1
             known.name = name
-            self.disks[claim_uid] = Disk(member_id=known.id)
+            self.disks[claim_uid] = Disk(member_id=known.id, last_founded_s=self.now_s)
             self._run(pod, known.id, claim_uid)
             self.say(f"{name} joined as {known.id:x}")
             return None
         if disk.is_damaged:
             return 13
         environment = {one["name"]: one.get("value") for one in container.get("env", ())}
-        serial = int(environment.get("ETCD_FORCE_NEW_CLUSTER_SERIAL", 0))
-        if forced and (not serial or serial > disk.forced_serial):
-            disk.forced_serial = serial
+        requested_s = int(environment.get("ETCD_FORCE_NEW_CLUSTER_TIME", 0))
+        if forced and (not requested_s or requested_s > disk.last_founded_s):
+            disk.last_founded_s = requested_s
             self._force_new_cluster(
                 disk, Member(id=disk.member_id, peer_url=url, is_learner=False, name=name)
             )

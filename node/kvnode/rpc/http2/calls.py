@@ -51,7 +51,7 @@ HELD_BYTES: Final = 1024
 #: Memory that a waiting message takes besides its payload.  It matters, because clients may send millions.
 MESSAGE_BYTES: Final = 48
 
-#: The parts of a smaller message are joined, because that costs less than sending them one by one.
+#: Below this size, the parts of a message are joined: that costs less than sending them one by one.
 JOINED_BYTES: Final = 4096
 #: Larger messages are never compressed, which gRPC allows.  Each MiB would take up to 30 ms.
 COMPRESSED_BYTES: Final = 512 * 1024
