@@ -4,7 +4,8 @@ import shlex
 from collections.abc import Iterator
 
 import pytest
-from kvtest.e2e.cluster import Cluster
+from kvtest.e2e.cluster import TOOLS_POD, Cluster
+from kvtest.e2e.faults import Faults
 from kvtest.e2e.kubernetes import Kubernetes, eventually, run
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
@@ -24,6 +25,14 @@ def cluster(
         notes.append(f"longest pause {writer.progress().longest_pause_s:.1f} s")
     writer.assert_writes()
     writer.assert_nothing_lost()
+
+
+@pytest.fixture
+def other(workload: Kubernetes, tools: None) -> Iterator[Cluster]:
+    """A cluster for the test to create. It is deleted afterwards."""
+    yield Cluster(kubernetes=workload, name="other")
+    workload.kubectl("delete", "kvcluster", "other", timeout_s=TIMEOUT_S)
+    workload.kubectl("delete", "pvc", "--selector=kvcluster.dev/cluster=other", timeout_s=TIMEOUT_S)
 
 
 def wait_for_message(cluster: Cluster, kind: str, text: str) -> str:
@@ -67,6 +76,60 @@ def test_the_advice_helps_if_volumes_can_not_grow(cluster: Cluster, workload: Ku
     wait_for_message(cluster, "StorageReady", "3 volumes are bound")
     cluster.wait_settled(3, TIMEOUT_S)
     eventually("the StatefulSet has the same pods", lambda: cluster.pod_uids() == before, 30)
+
+
+@pytest.mark.usefixtures("faults")  # only in the lab
+def test_a_replaced_member_gets_a_volume_of_the_grown_size(
+    other: Cluster, workload: Kubernetes, timeline: Timeline
+):
+    def requested() -> list[str]:
+        claims = workload.list("pvc", "kvcluster.dev/cluster=other")
+        return [claim["spec"]["resources"]["requests"]["storage"] for claim in claims]
+
+    growing = {"metadata": {"name": "growing"}, "allowVolumeExpansion": True}
+    workload.apply(workload.get("storageclass", "local-path") | growing)
+    other.create(replicas=3, storage={"size": "1Gi", "storageClassName": "growing"})
+    other.wait_settled(3, TIMEOUT_S)
+    pods, member_id = other.pod_uids(), other.member_ids()["other-1"]
+    with timeline.step("volumes grown from 1Gi to 100Gi"):
+        workload.patch("kvcluster", "other", {"spec": {"storage": {"size": "100Gi"}}})
+        eventually("all claims request the new size", lambda: requested() == ["100Gi"] * 3, TIMEOUT_S)
+        # The lab's volumes are directories without a limit, and no driver reports their new size.
+        grown = '--patch={"status": {"capacity": {"storage": "100Gi"}}}'
+        for ordinal in range(3):
+            workload.kubectl("patch", f"pvc/data-other-{ordinal}", "--subresource=status", grown)
+        other.wait_settled(3, TIMEOUT_S)
+    assert other.pod_uids() == pods
+    with timeline.step("... and a member replaced"):
+        other.annotate("replace-member", "other-1")
+        eventually("it has a new ID", lambda: other.member_ids().get("other-1", member_id) != member_id, 120)
+        other.wait_settled(3, TIMEOUT_S)
+    volume = workload.get("pv", workload.get("pvc", "data-other-1")["spec"]["volumeName"])
+    assert volume["spec"]["capacity"]["storage"] == "100Gi"
+
+
+def test_a_learner_goes_on_copying_after_the_deadline(
+    other: Cluster, workload: Kubernetes, faults: Faults, timeline: Timeline
+):
+    other.create(replicas=1, storage={"size": "1Gi"}, progressDeadlineSeconds=60)
+    other.wait_settled(1, TIMEOUT_S)
+    put = f"busybox head -c 1000000 /dev/urandom | etcdctl --endpoints {other.endpoint} put $key"
+    workload.execute(TOOLS_POD, "busybox", "sh", "-ec", f"for key in $(busybox seq 80); do {put}; done")
+    (leader,) = other.pod_uids()
+    faults.throttle_pod(leader, "4mbit")  # so 80 MB take 160 s
+    with timeline.step("a slow learner reported") as notes:
+        other.scale(3)
+        learner_id = eventually("there is a learner", lambda: other.member_ids().get("other-1"), 60)
+        eventually("it is late", lambda: other.condition("Degraded")["reason"] == "DeadlineExceeded", 120)
+        notes.append(other.condition("Degraded")["message"])
+    pod = other.pods()["other-1"]
+    assert pod["status"]["containerStatuses"][0]["started"], "the startup probe would end a long copy"
+    faults.throttle_pod(leader, "10gbit")
+    with timeline.step("... and promoted"):
+        other.wait_settled(3, TIMEOUT_S)
+    assert other.member_ids()["other-1"] == learner_id
+    assert pod["metadata"]["uid"] in other.pod_uids()
+    assert other.pods()["other-1"]["status"]["containerStatuses"][0]["restartCount"] == 0
 
 
 def test_a_quota_that_refuses_a_claim_is_named(cluster: Cluster, workload: Kubernetes):

@@ -199,7 +199,7 @@ def _bring_up(context: Context, ordinal: int, member: MemberView) -> Decision:
             f"{name} has caught up, but too few voters are healthy", reason=reason, operation=operation
         )
     promotion = PromoteMember(member_id=member.id, pod_name=name)
-    return act(promotion, f"promoting {name}", reason=reason, operation=operation)
+    return act(promotion, f"promoting {name} as soon as it has caught up", reason=reason, operation=operation)
 
 
 def _give_up(context: Context, ordinal: int, member: MemberView, operation: Operation) -> Decision:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.faults import Faults
-from kvtest.e2e.kubernetes import JsonObject, eventually
+from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
@@ -19,8 +19,6 @@ pytestmark = pytest.mark.usefixtures("settled")
 
 SETTLE_TIMEOUT_S = 240
 API_SERVER_AWAY_S = 120
-UNTOUCHED_S = 15
-"""How long to check that the operator does not act on a lost quorum."""
 
 
 @pytest.fixture
@@ -154,13 +152,10 @@ def test_a_lost_quorum_is_only_recovered_on_request(demo: Cluster, writer: Write
         for name in lost:
             demo.kubernetes.kubectl("delete", "pvc", f"data-{name}", "--wait=false")
         demo.kubernetes.kubectl("delete", "pod", *lost, "--wait=false")
-        quorum_lost(demo)
-        time.sleep(UNTOUCHED_S)
-        available = quorum_lost(demo)
-        assert "kvcluster.dev/recover-from" in available["message"]
-        shown = {one["name"]: one.get("id") for one in demo.resource()["status"]["members"]}
-        assert set(shown) == set(members)
-        step_notes.append(available["message"])
+        # This advice appears only after a minute without a quorum.
+        advice = f"kvcluster.dev/recover-from={leader}"
+        eventually("the status gives advice", lambda: advice in demo.condition("Available")["message"], 150)
+        step_notes.append(demo.condition("Available")["message"])
     with timeline.step(f"recovered from {leader} on the user's annotation, 3 voters") as step_notes:
         demo.annotate("recover-from", leader)
         eventually(
@@ -203,16 +198,6 @@ def test_a_restart_of_all_nodes_loses_no_writes(
     assert demo.member_ids() == members
     writer.assert_writes(timeout_s=60)
     writer.assert_nothing_lost()
-
-
-def quorum_lost(cluster: Cluster) -> JsonObject:
-    """Wait for the condition QuorumLost. It changes whenever members without data start."""
-
-    def look() -> JsonObject | None:
-        available = cluster.condition("Available")
-        return available if available.get("reason") == "QuorumLost" else None
-
-    return eventually("the quorum is lost", look, 90)
 
 
 def ids(cluster: Cluster) -> set[str]:

@@ -12,6 +12,8 @@
     kube node-stop NAME      cut a node's power: its kubelet and containers are gone
     kube node-start NAME     bring it back
     kube pod-kill UID        kill the processes of a pod's containers (SIGKILL); its kubelet restarts them
+    kube pod-throttle UID RATE
+                             limit how fast a pod can send, for example to 4mbit
     kube etcd-stop I         kill one member of the store under the API server
     kube etcd-start I        start it again
     kube etcd-urls           print the client URLs of the store's members
@@ -155,6 +157,11 @@ def _parser() -> argparse.ArgumentParser:
     command = commands.add_parser("pod-kill")
     command.add_argument("uid")
     command.set_defaults(run=lambda given: nodes.kill_pod(given.uid))
+
+    command = commands.add_parser("pod-throttle")
+    command.add_argument("uid")
+    command.add_argument("rate")
+    command.set_defaults(run=lambda given: nodes.throttle_pod(given.uid, given.rate))
 
     command = commands.add_parser("etcd-stop")
     command.add_argument("index", type=int)

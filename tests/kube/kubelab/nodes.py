@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from kubelab import images, keys, layout, network
-from kubelab.shell import LabError, start, stop, succeeds, wait
+from kubelab.shell import LabError, run, start, stop, succeeds, wait
 
 CGROUPS = Path("/sys/fs/cgroup")
 CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "systemd")
@@ -100,7 +100,19 @@ def kill_pod(uid: str) -> None:
     Raises:
         LabError: no process of this pod runs here.
     """
-    killed = 0
+    for pid in _processes_of(uid):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def throttle_pod(uid: str, rate: str) -> None:
+    """Limit how fast a pod can send. ``rate`` is in the notation of tc, such as ``4mbit``."""
+    limit = f"tc qdisc replace dev eth0 root tbf rate {rate} burst 128kb latency 50ms"
+    run("nsenter", "--net", f"--target={_processes_of(uid)[0]}", *limit.split())
+
+
+def _processes_of(uid: str) -> list[int]:
+    found = []
     for node in (CGROUPS / "pids").glob("node-*"):
         # Cgroups of ended containers may vanish at any moment. os.walk tolerates this, but glob does not.
         for directory, _, files in os.walk(node):
@@ -108,12 +120,11 @@ def kill_pod(uid: str) -> None:
                 continue
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 for pid in (Path(directory) / "cgroup.procs").read_text().split():
-                    if images.PAUSE_MARK in Path(f"/proc/{pid}/cmdline").read_bytes():
-                        continue
-                    os.kill(int(pid), signal.SIGKILL)
-                    killed += 1
-    if not killed:
+                    if images.PAUSE_MARK not in Path(f"/proc/{pid}/cmdline").read_bytes():
+                        found.append(int(pid))
+    if not found:
         raise LabError(f"no process of pod {uid} runs here")
+    return found
 
 
 def remove_cgroups(name: str) -> None:

@@ -19,6 +19,10 @@ class Faults:
         """Kill a pod's processes with SIGKILL. The kubelet restarts the containers in the same pod."""
         self._run("pod-kill", uid)
 
+    def throttle_pod(self, uid: str, rate: str) -> None:
+        """Limit how fast a pod can send, for example to ``4mbit``."""
+        self._run("pod-throttle", uid, rate)
+
     def stop_node(self, name: str) -> None:
         """Stop a node as if its power failed. It sends no further packets."""
         self._run("node-stop", name)
