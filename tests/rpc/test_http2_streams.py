@@ -170,12 +170,17 @@ async def test_compressed_messages_get_compressed_answers(client: WireClient, pa
     assert ("grpc-encoding", "gzip") in client.answers[stream_id].headers
 
 
-async def test_large_answers_are_not_compressed_because_that_takes_long(client: WireClient) -> None:
-    large = bytes(10**6)
+async def test_all_calls_share_a_budget_for_compression(server: Http2Server, client: WireClient) -> None:
     client.grant(0, 2**24)
-    stream_id = client.open(grpc_head(ECHO, ("grpc-encoding", "gzip")), message(gzip.compress(large), 1))
-    client.grant(stream_id, 2**24)
-    assert await answered(client, stream_id) == (OK, message(large))
+    flags = []
+    for now_s in (0.0, 0.0, 1.0):
+        server._calls.now_s = lambda now_s=now_s: now_s
+        request = message(gzip.compress(bytes(400_000)), 1)
+        stream_id = client.open(grpc_head(ECHO, ("grpc-encoding", "gzip")), request)
+        client.grant(stream_id, 2**24)
+        _, body = await answered(client, stream_id)
+        flags.append(body[0])
+    assert flags == [1, 0, 1]
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])

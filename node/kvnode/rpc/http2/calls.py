@@ -53,8 +53,10 @@ MESSAGE_BYTES: Final = 48
 
 #: Below this size, the parts of a message are joined: that costs less than sending them one by one.
 JOINED_BYTES: Final = 4096
-#: Larger messages are never compressed, which gRPC allows.  Each MiB would take up to 30 ms.
+#: A server compresses at most this much in each period, which takes up to 15 ms.  It sends other messages
+#: uncompressed, as gRPC allows.
 COMPRESSED_BYTES: Final = 512 * 1024
+COMPRESSION_PERIOD_S: Final = 0.1
 
 _IDENTITY: Final = (b"", b"identity")
 _GZIP: Final = b"gzip"
@@ -80,7 +82,7 @@ class MessageTooLargeError(RpcError):
 class CallHost:
     """State that all calls of one server share."""
 
-    __slots__ = ("deadlines", "now_s", "slow_s", "stats")
+    __slots__ = ("_compressed_bytes", "_period_end_s", "deadlines", "now_s", "slow_s", "stats")
 
     def __init__(
         self, stats: RpcStats, deadlines: Deadlines, now_s: Callable[[], float], slow_s: float
@@ -90,6 +92,19 @@ class CallHost:
         self.now_s = now_s
         #: Unary calls that take longer are logged.  0 means none.
         self.slow_s = slow_s
+        self._compressed_bytes = 0
+        self._period_end_s = 0.0
+
+    def may_compress(self, size_bytes: int) -> bool:
+        """Return whether a message fits into this period's budget, and count it if so."""
+        now_s = self.now_s()
+        if now_s >= self._period_end_s:
+            self._compressed_bytes, self._period_end_s = 0, now_s + COMPRESSION_PERIOD_S
+        total_bytes = self._compressed_bytes + max(size_bytes, 1024)  # smaller ones take as long
+        if total_bytes > COMPRESSED_BYTES:
+            return False
+        self._compressed_bytes = total_bytes
+        return True
 
 
 class Route(Generic[HandlerT]):
@@ -247,25 +262,18 @@ class Call(Stream):
             StatusCode.UNIMPLEMENTED, f'grpc: Decompressor is not installed for grpc-encoding "{name}"'
         )
 
-    def _send_message(self, parts: list[bytes], size_bytes: int) -> None:
-        """Send a message.  The parts of a large one are not copied."""
+    def _send_message(self, host: CallHost, parts: list[bytes], size_bytes: int) -> None:
+        """Send a message, perhaps compressed if the client compresses its own."""
         sender = self.connection.sender
-        if size_bytes < JOINED_BYTES or self._compresses(size_bytes):
-            sender.send_data(self, self._framed(b"".join(parts)))
+        if self._answers_gzip and host.may_compress(size_bytes):
+            packed = gzip.compress(b"".join(parts), 1, mtime=0)
+            sender.send_data(self, _prefix_of(b"\1", len(packed)) + packed)
+        elif size_bytes < JOINED_BYTES:
+            sender.send_data(self, _prefix_of(b"\0", size_bytes) + b"".join(parts))
         else:
-            sender.send_data(self, _prefix_of(b"\0", size_bytes))
-            for part in parts:
+            sender.send_data(self, _prefix_of(b"\0", size_bytes) + parts[0])
+            for part in parts[1:]:
                 sender.send_data(self, part)
-
-    def _compresses(self, size_bytes: int) -> bool:
-        return self._answers_gzip and size_bytes <= COMPRESSED_BYTES
-
-    def _framed(self, payload: bytes) -> bytes:
-        """Return a message with its prefix, compressed if the client compresses its own."""
-        if self._compresses(len(payload)):
-            payload = gzip.compress(payload, 1, mtime=0)
-            return _prefix_of(b"\1", len(payload)) + payload
-        return _prefix_of(b"\0", len(payload)) + payload
 
     def _send_head(self) -> None:
         sender = self.connection.sender
@@ -391,7 +399,7 @@ class UnaryStream(Call):
             sender.answer(self, payload)
         else:
             self._send_head()
-            self._send_message([payload, *rest], size_bytes)
+            self._send_message(self._route.host, [payload, *rest], size_bytes)
             sender.finish(self, sender.answer_headers.next_ok)
         self._ended(StatusCode.OK)
 
@@ -578,7 +586,7 @@ class MessageStream(Call):
         self._route.host.stats.sent_bytes += size_bytes
         if not self.has_begun:
             self._send_head()
-        self._send_message([payload, shared], size_bytes)
+        self._send_message(self._route.host, [payload, shared], size_bytes)
 
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         self._send(payload, shared)

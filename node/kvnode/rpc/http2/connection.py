@@ -86,6 +86,7 @@ class Connection:
         self._leaves_s = host.now_s() + host.limits.max_age_s * random.uniform(0.9, 1.1)
         #: Common name of the client's verified certificate.
         self.common_name: str | None = None
+        self._address: object = None
         #: Returns why calls are refused, or an empty string to accept them.  None accepts all.
         self.refusal: Callable[[], str] | None = None
 
@@ -96,6 +97,7 @@ class Connection:
         sender.transport = transport
         transport.set_write_buffer_limits(limits.write_buffer_bytes)
         self.common_name = common_name(transport.get_extra_info("peercert"))
+        self._address = transport.get_extra_info("peername")
         self.host.opened(self)
         sender.send(
             settings(
@@ -289,9 +291,7 @@ class Connection:
     @property
     def peer(self) -> str:
         """The client's address, as gRPC writes it."""
-        address = (
-            self.sender.transport.get_extra_info("peername") if self.sender.transport is not None else None
-        )
+        address = self._address
         if not isinstance(address, tuple):
             return "unix:"
         family = "ipv6:[{}]:{}" if ":" in address[0] else "ipv4:{}:{}"

@@ -200,7 +200,7 @@ class SeriesStream(Call):
             self._route.host.stats.sent_bytes += len(answer)
             if not self.has_begun:
                 self._send_head()
-            self.connection.sender.send_data(self, self._framed(answer))
+            self._send_message(self._route.host, [answer], len(answer))
             if self.pending is not None:
                 self._owed_bytes += message.size_bytes + PREFIX_BYTES
             else:
