@@ -145,7 +145,9 @@ def recovery_hint(context: Context) -> str:
     """Sentences to append to a message about a lost quorum: what to check, and how to recover."""
     operation, leaderless = context.operation, _leaderless(context)
     # Pods that were just stopped or scaled down may be on their way back.
-    if context.unavailable_s < START_S or (operation is not None and operation.type is OperationType.RECOVER):
+    if context.unavailable_s < START_S:
+        return ""
+    if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
         return ""
     applied = _candidates(context)
     hint = "" if applied or not leaderless else f". {_how_to_keep_volume(context, min(leaderless))}"
