@@ -230,4 +230,4 @@ async def test_a_stream_at_an_old_revision_passes_newer_keys_in_steps(slices: li
         await fill(served, 200)
         parts = await pieces(served, pb.RangeRequest(**EVERYTHING, revision=revision))  # type: ignore[arg-type]
     assert [pair.key for pair in merged(parts).kvs] == [b"a", b"z"]
-    assert 21 <= len(slices) <= 25
+    assert len(slices) == 22

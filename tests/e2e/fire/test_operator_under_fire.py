@@ -155,6 +155,7 @@ def test_a_lost_quorum_is_only_recovered_on_request(demo: Cluster, writer: Write
         # This advice appears only after a minute without a quorum.
         advice = f"kvcluster.dev/recover-from={leader}"
         eventually("the status gives advice", lambda: advice in demo.condition("Available")["message"], 150)
+        assert {one["name"] for one in demo.resource()["status"]["members"]} == set(members)
         step_notes.append(demo.condition("Available")["message"])
     with timeline.step(f"recovered from {leader} on the user's annotation, 3 voters") as step_notes:
         demo.annotate("recover-from", leader)
