@@ -28,6 +28,7 @@ from sweeps import (
     Sizes,
     all_ready,
     call,
+    compact,
     connected,
     key_of,
     leader_of,
@@ -37,7 +38,6 @@ from sweeps import (
     read_pages,
     read_stream,
     restarted,
-    revision_of,
     times,
     until_ready,
     value_of,
@@ -147,10 +147,6 @@ async def long_work_alone(command: str, directory: Path, sizes: Sizes) -> AsyncG
 
 
 async def _puts_during_upkeep(cluster: Cluster, count: int) -> dict[str, float]:
-    async def compact() -> None:
-        request = pb.CompactionRequest(revision=await revision_of(worker), physical=True)
-        await call(worker, KV + "Compact", request)
-
     async def until_freed() -> None:
         before_bytes = math.inf
         while (disk_bytes := await asyncio.to_thread(cluster.disk_bytes)) < before_bytes:
@@ -161,7 +157,7 @@ async def _puts_during_upkeep(cluster: Cluster, count: int) -> dict[str, float]:
         await _random_changes([worker], count)(total=count // 10)
         works: dict[str, Callable[[], Any]] = {
             "nothing": lambda: asyncio.sleep(10),
-            "compaction": compact,
+            "compaction": lambda: compact(worker),
             "freeing": until_freed,
             "pages": lambda: read_pages(worker, count),
             "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),

@@ -153,6 +153,12 @@ async def revision_of(connection: Connection) -> int:
     return pb.RangeResponse.FromString(answer).header.revision
 
 
+async def compact(connection: Connection) -> None:
+    """Compact the whole history, and wait until the member has deleted it."""
+    request = pb.CompactionRequest(revision=await revision_of(connection), physical=True)
+    await call(connection, KV + "Compact", request)
+
+
 async def until_ready(cluster: Cluster, index: int = 0) -> None:
     """Wait until a member answers a linearizable read."""
     async with asyncio.timeout(READY_TIMEOUT_S):
@@ -657,10 +663,6 @@ async def puts_during_long_work(
             await write([worker], 0, stored)
             await write([worker], 0, stored // 5)  # for the compaction to delete
 
-            async def compact() -> None:
-                request = pb.CompactionRequest(revision=await revision_of(worker), physical=True)
-                await call(worker, KV + "Compact", request)
-
             async def leave_behind() -> None:
                 cluster.kill(follower)
                 await write([worker], 0, min(30_000, stored))
@@ -674,7 +676,7 @@ async def puts_during_long_work(
                 "nothing": lambda: asyncio.sleep(2),
                 "list": lambda: call(worker, KV + "Range", pb.RangeRequest(**some)),
                 "pages": lambda: read_pages(worker, stored),
-                "compaction": compact,
+                "compaction": lambda: compact(worker),
                 "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),
                 "defragmentation": lambda: call(worker, MAINTENANCE + "Defragment", pb.DefragmentRequest()),
                 "": leave_behind,
