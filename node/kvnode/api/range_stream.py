@@ -118,7 +118,7 @@ class RangeStreams:
             )
             parts.append(part.encoded)
             size += part.size
-            # With large values, few keys fill a slice, and checking more would be wasted.
+            # With large values, a few keys fill a slice, so checking more would waste time.
             keys = part.size if len(part.encoded) > SLICE_BYTES else min(2 * keys, SLICE_KEYS)
             room_bytes -= len(part.encoded)
             assert part.last_key is not None, "the range has fewer keys than were counted"

@@ -74,7 +74,7 @@ _SPARSE_PART: Final = 16
 _BLOCK_BYTES: Final = 4096
 #: The files with a snapshot's values are numbered from here on.  No segment gets such a number.
 _FIRST_LOADED: Final = 1 << 60
-#: About how large these files are.  Not ``Final``, so that tests can have small ones.
+#: The approximate size of these files.  Not ``Final``, so that tests can have small ones.
 LOADED_FILE_BYTES = 32 << 20
 #: How many files one call of ``free`` checks.  The values that it moves take up space twice until the next
 #: call, and the disk may be nearly full.
@@ -483,7 +483,7 @@ def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
     try:
         pair = KeyValue.FromString(record)
     except DecodeError:
-        return b"", 0  # whoever reads the record reports the damage
+        return b"", 0  # the store reports the damage when it parses this record
     value = pair.value
     at = len(record) - KeyValue(lease=pair.lease).ByteSize() - len(value)
     return (value, at) if len(value) >= LARGE_BYTES and record.startswith(value, at) else (b"", 0)

@@ -100,7 +100,7 @@ class CallHost:
         now_s = self.now_s()
         if now_s >= self._period_end_s:
             self._compressed_bytes, self._period_end_s = 0, now_s + COMPRESSION_PERIOD_S
-        total_bytes = self._compressed_bytes + max(size_bytes, 1024)  # smaller ones take as long
+        total_bytes = self._compressed_bytes + max(size_bytes, 1024)  # a smaller message takes just as long
         if total_bytes > COMPRESSED_BYTES:
             return False
         self._compressed_bytes = total_bytes
