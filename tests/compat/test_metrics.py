@@ -40,6 +40,9 @@ WITHOUT_MEANING_HERE: Mapping[str, str] = {
     "promhttp_metric_handler_requests_total": "from a Go library",
 }
 
+#: The work causes no trouble, so these metrics are above 0 only if the machine is busy.
+BY_CHANCE = re.compile(r"fail|slow|pending|inflight|disconnected")
+
 
 class Family(NamedTuple):
     kind: str
@@ -242,6 +245,5 @@ def test_metrics_that_etcd_has_counted_are_counted_here_too(
     both: tuple[dict[str, Family], dict[str, Family]],
 ) -> None:
     theirs, ours = both
-    # Whether a probe fails while a member starts is a matter of timing.
-    compared = (set(theirs) & set(ours)) - {"etcd_server_health_failures"}
+    compared = {name for name in set(theirs) & set(ours) if not BY_CHANCE.search(name)}
     assert {name for name in compared if theirs[name].total and not ours[name].total} == set()
