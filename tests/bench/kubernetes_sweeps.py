@@ -38,6 +38,7 @@ from sweeps import (
     read_pages,
     read_stream,
     restarted,
+    revision_of,
     times,
     until_ready,
     value_of,
@@ -137,13 +138,29 @@ async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerat
 
 
 async def long_work_alone(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """Like ``long_work`` with one member, for stores that don't fit on the disk three times."""
+    """Like ``long_work`` with one member, for stores that fit on the disk only twice."""
     for count in sizes.long_work_objects:
         with running_cluster(command, 1, directory / str(count)) as cluster:
             await until_ready(cluster)
             async with connected(cluster.endpoints[0], 4) as opened:
                 await _store(opened, 0, count)
             yield count, await _puts_during_upkeep(cluster, count)
+
+
+async def _copy_to_learner(cluster: Cluster, leader: Connection) -> None:
+    """Add a learner to a cluster of one, and wait until it has caught up."""
+    added = pb.MemberAddRequest(peerURLs=[cluster.plan_second_member()], isLearner=True)
+    await call(leader, "/etcdserverpb.Cluster/MemberAdd", added)
+    cluster.members.append(cluster.start(1))
+    async with asyncio.timeout(3600):
+        while True:
+            read = pb.RangeRequest(key=b"a", revision=await revision_of(leader), serializable=True)
+            await asyncio.sleep(0.5)
+            cluster.check_alive()
+            with contextlib.suppress(OSError, LoadError, TimeoutError):
+                async with connected(cluster.endpoints[1]) as [learner]:
+                    await call(learner, KV + "Range", read)
+                return
 
 
 async def _puts_during_upkeep(cluster: Cluster, count: int) -> dict[str, float]:
@@ -161,8 +178,9 @@ async def _puts_during_upkeep(cluster: Cluster, count: int) -> dict[str, float]:
             "freeing": until_freed,
             "pages": lambda: read_pages(worker, count),
             "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),
+            "catch_up": lambda: _copy_to_learner(cluster, worker),
         }
-        figures = await while_working(works, Prober(probed, count))
+        figures = await while_working(works, Prober(probed, count), cluster)
     figures |= {"memory_mib": cluster.resident_bytes() / MIB, "disk_mib": cluster.disk_bytes() / MIB}
     return figures | await restarted(cluster)
 

@@ -184,13 +184,14 @@ def _most_keys(results: Results) -> list[str]:
 
 
 def _long_work(results: Results, sweep: str) -> list[str]:
-    lines = [f"| {sweep} | longest put, ms | p99, ms | failed puts | takes, s |", "|---|---|---|---|---|"]
+    titles = "longest put, ms | p99, ms | longest sync of the disk, ms | failed puts | takes, s"
+    lines = [f"| {sweep} | {titles} |", "|---" * 6 + "|"]
     x = max(point.x for _, point in _all(results) if point.sweep == sweep)
     names = (name for _, point in _all(results) if point.sweep == sweep for name in point.figures)
     for work in dict.fromkeys(name.removesuffix("_failed") for name in names if name.endswith("_failed")):
         cells = [
             _cell(results, sweep, x, f"{work}_{figure}")
-            for figure in ("put_max_ms", "put_p99_ms", "failed", "s")
+            for figure in ("put_max_ms", "put_p99_ms", "sync_max_ms", "failed", "s")
         ]
         lines.append(f"| {work.replace('_', ' ')} ({x:,} keys) | {' | '.join(cells)} |")
     return [*lines, ""]

@@ -61,6 +61,19 @@ class Cluster:
         with self.logs[index].open("ab") as log:
             return subprocess.Popen(self.commands[index], stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
+    def plan_second_member(self) -> str:
+        """Prepare the start of a member that joins a cluster of one, without TLS. Return its peer URL."""
+        client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+        [first] = self.commands
+        [initial] = (word for word in first if word.startswith("--initial-cluster="))
+        directory = self.logs[0].parent
+        # The last of two equal flags counts.
+        joining = [f"{initial},m1={peer}", "--initial-cluster-state=existing"]
+        self.commands.append([*first, *_own_flags(1, directory, client, peer), *joining])
+        self.endpoints.append(client.removeprefix("http://"))
+        self.logs.append(directory / "m1.log")
+        return peer
+
     def kill(self, index: int) -> None:
         """Kill a member."""
         self.members[index].send_signal(signal.SIGKILL)
@@ -117,22 +130,12 @@ def running_cluster(
     clients = [f"127.0.0.1:{port}" for port in ports[:count]]
     peers = [f"{scheme}://127.0.0.1:{port}" for port in ports[count:]]
     initial = ",".join(f"m{index}={url}" for index, url in enumerate(peers))
-    commands = []
-    for index in range(count):
-        own = {
-            "name": f"m{index}",
-            "data-dir": str(directory / f"m{index}"),
-            "listen-client-urls": f"{scheme}://{clients[index]}",
-            "advertise-client-urls": f"{scheme}://{clients[index]}",
-            "listen-peer-urls": peers[index],
-            "initial-advertise-peer-urls": peers[index],
-            "initial-cluster": initial,
-            "initial-cluster-state": "new",
-            "initial-cluster-token": "bench",
-            **_tls_flags(tls),
-        }
-        words = [*shlex.split(command), *shlex.split(flags)]
-        commands.append([*words, *(f"--{name}={value}" for name, value in own.items())])
+    shared = {"initial-cluster": initial, "initial-cluster-token": "bench", **_tls_flags(tls)}
+    words = [*shlex.split(f"{command} {flags}"), *(f"--{name}={value}" for name, value in shared.items())]
+    commands = [
+        [*words, *_own_flags(index, directory, f"{scheme}://{clients[index]}", peers[index])]
+        for index in range(count)
+    ]
     cluster = Cluster(commands, clients, [directory / f"m{i}.log" for i in range(count)], tls)
     try:
         for index in range(count):
@@ -143,6 +146,17 @@ def running_cluster(
             if member.poll() is None:
                 member.send_signal(signal.SIGKILL)
             member.wait()
+
+
+def _own_flags(index: int, directory: Path, client_url: str, peer_url: str) -> list[str]:
+    return [
+        f"--name=m{index}",
+        f"--data-dir={directory}/m{index}",
+        f"--listen-client-urls={client_url}",
+        f"--advertise-client-urls={client_url}",
+        f"--listen-peer-urls={peer_url}",
+        f"--initial-advertise-peer-urls={peer_url}",
+    ]
 
 
 def _tls_flags(tls: MemberFiles | None) -> dict[str, str]:

@@ -5,10 +5,12 @@ Each sweep starts clusters of one server and yields the results for each size.
 
 import asyncio
 import contextlib
+import os
 import random
 import ssl
+import threading
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -683,11 +685,33 @@ async def puts_during_long_work(
                 "catch_up": catch_up,
                 "delete": lambda: call(worker, KV + "DeleteRange", pb.DeleteRangeRequest(**some)),
             }
-            figures = await while_working(works, Prober(probed, stored))
+            figures = await while_working(works, Prober(probed, stored), cluster)
         return figures | await restarted(cluster, follower)
 
 
-async def while_working(works: dict[str, Callable[[], Any]], prober: Prober) -> dict[str, float]:
+@contextlib.contextmanager
+def _timed_syncs(path: Path) -> Iterator[list[float]]:
+    """Sync a file of our own again and again. The durations show when a slow put was the disk's fault."""
+    seconds = [0.0]
+    stopped = threading.Event()
+
+    def sync() -> None:
+        with path.open("wb") as file:
+            while not stopped.wait(0.01):
+                begun_s = time.perf_counter()
+                os.pwritev(file.fileno(), [b"x"], 0, os.RWF_DSYNC)
+                seconds.append(time.perf_counter() - begun_s)
+
+    threading.Thread(target=sync).start()
+    try:
+        yield seconds
+    finally:
+        stopped.set()
+
+
+async def while_working(
+    works: dict[str, Callable[[], Any]], prober: Prober, cluster: Cluster
+) -> dict[str, float]:
     figures: dict[str, float] = {}
     try:
         for name, work in works.items():
@@ -695,9 +719,11 @@ async def while_working(works: dict[str, Callable[[], Any]], prober: Prober) -> 
             prober.taken()
             prober.failed_count = 0
             begun_s = time.perf_counter()
-            await work()
+            with _timed_syncs(cluster.logs[0].with_name("syncs")) as syncs_s:
+                await work()
             if not name:
                 continue
+            figures[f"{name}_sync_max_ms"] = max(syncs_s) * 1e3
             figures[f"{name}_s"] = time.perf_counter() - begun_s
             await prober.gathered(100)
             result = prober.taken()
