@@ -1,6 +1,7 @@
 """Ranges of many pairs return the state at one revision and let other requests run in between."""
 
 import asyncio
+import threading
 from collections.abc import Callable
 from unittest.mock import AsyncMock
 
@@ -15,7 +16,8 @@ from kvnode.apply.long_range import LongRange
 from kvnode.apply.long_txn import LongTxn
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
-from kvtest.served_member import ServedMember
+from kvtest.memory_engine import MemoryEngine
+from kvtest.served_member import DEADLINE_S, ServedMember
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 KEYS = 50
@@ -351,3 +353,38 @@ async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
     assert read.response_range.count == deleted.deleted == KEYS
     assert nested.response_txn.HasField("header")
     assert pause.await_count >= 2 * KEYS
+
+
+@pytest.mark.parametrize(
+    ("method", "read"),
+    [
+        ("Range", EVERYTHING),
+        ("Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=10)),
+        ("RangeStream", EVERYTHING),
+        ("Txn", pb.TxnRequest(success=[{"request_range": EVERYTHING}])),
+    ],
+    ids=["long", "short", "stream", "txn"],
+)
+async def test_puts_go_on_while_a_list_waits_for_the_disk(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, method: str, read: Message
+) -> None:
+    is_waiting, has_read = threading.Event(), threading.Event()
+
+    def wait_for_the_disk() -> None:
+        is_waiting.set()
+        has_read.wait(DEADLINE_S)
+
+    async def answers() -> list[bytes]:
+        call = served.client.channel.unary_stream(f"/etcdserverpb.KV/{method}")
+        return [answer async for answer in call(read.SerializeToString(), timeout=DEADLINE_S)]
+
+    await fill(served)
+    expected = await answers()
+    monkeypatch.setattr(Store, "cached_record", lambda *_: None)
+    monkeypatch.setattr(MemoryEngine, "prefetch", lambda *_: wait_for_the_disk)
+    listing = asyncio.create_task(answers())
+    assert await asyncio.to_thread(is_waiting.wait, DEADLINE_S)
+    await served.put(b"k005", b"later")
+    assert not listing.done()
+    has_read.set()
+    assert await listing == expected

@@ -15,6 +15,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from kvnode.apply.applier import Applier, BrokenCommandError
 from kvnode.apply.faults import apply_again
 from kvnode.apply.genesis import write_genesis
+from kvnode.apply.long_range import LongRange
+from kvnode.apply.range_read import encode_range
 from kvnode.mvcc.store import Store
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
@@ -32,6 +34,7 @@ from kvtest.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine
 
 #: When the log deletes a segment, it may move live entries of up to 1/32 of this size.
 SEGMENT_BYTES = 64 << 10
+EVERYTHING = rpc.RangeRequest(key=b"\0", range_end=b"\0")
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d", b"e" * 300])
 SIZES = st.sampled_from([0, 10, LARGE_BYTES - 1, LARGE_BYTES, 7000, 30_000])
 
@@ -70,6 +73,12 @@ class Member:
     def links(self) -> set[str]:
         values = self.directory / "state" / VALUES
         return set(os.listdir(values)) if values.exists() else set()
+
+    def drop_cache(self) -> None:
+        """Let the kernel forget the large values."""
+        for name in self.links():
+            with (self.directory / "state" / VALUES / name).open() as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def compact_log(self, index: int) -> None:
         self.sync()
@@ -234,6 +243,17 @@ class Model(RuleBasedStateMachine):
         self.compact_the_log(1)
         self.freeing = None
         finish(self.member.free_space())
+
+    @rule(is_prefetched=st.booleans())
+    def list_from_the_disk(self, is_prefetched: bool) -> None:
+        """Even if the kernel drops the prefetched values again, a list ends."""
+        store = Store(self.member.state)
+        self.member.drop_cache()
+        reading = LongRange(store, EVERYTHING)
+        while not reading.step(store):
+            if reading.prefetch and is_prefetched:
+                reading.prefetch()
+        assert b"".join(reading.parts(b"")) == encode_range(self.memory.applier.store, EVERYTHING)
 
     @rule()
     def begin_to_read(self) -> None:

@@ -5,6 +5,9 @@ milliseconds for it.  An answer shows the state at the moment when its range beg
 
 Ranges take turns while their unfinished answers are small enough to be held in memory.  Above that limit, one
 range is read to its end before the next one goes on.
+
+Large values that are not in the kernel's cache are prefetched in a thread.  All ranges wait meanwhile, so
+that syncs of the log wait behind only a few reads.
 """
 
 from __future__ import annotations
@@ -90,6 +93,10 @@ class LongRanges:
                 self._readings.appendleft(reading)
             else:
                 self._readings.append(reading)
+            if reading.range.prefetch:
+                prefetched = asyncio.get_running_loop().run_in_executor(None, reading.range.prefetch)
+                prefetched.add_done_callback(lambda _: self._turn())
+                return
         if self._readings:
             asyncio.get_running_loop().call_soon(self._turn)
 

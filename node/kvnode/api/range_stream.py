@@ -8,6 +8,7 @@ then the stream ends with the same error as a range.
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from kvnode.api.gate import Gate
@@ -44,6 +45,8 @@ class RangeStreams:
         self._gate = gate
         self._member: MemberPort = gate.member
         self._turn = Turn(SHORT_TURN_S)
+        #: One prefetch at a time, so that syncs of the log wait behind only a few reads.
+        self._prefetching = asyncio.Lock()
 
     async def serve(self, call: StreamCall) -> None:
         """Answer the one request of a stream."""
@@ -99,7 +102,7 @@ class RangeStreams:
     ) -> tuple[bytes, int, bytes]:
         """Return one piece: its pairs, their number, and where the next piece begins."""
         parts: list[bytes] = []
-        size, keys = 0, min(wanted, SLICE_KEYS)
+        size, keys, blocking_reads = 0, min(wanted, SLICE_KEYS), 0
         # ``wanted`` follows from the pairs so far, and these may be a thousand times larger.
         room_bytes = 2 * self._member.config.max_request_bytes
         while size < wanted and room_bytes > 0:
@@ -115,14 +118,19 @@ class RangeStreams:
                 limit_keys=keys,
                 limit_bytes=min(room_bytes, SLICE_BYTES),
                 keys_only=keys_only,
+                blocking_reads=blocking_reads,
             )
             parts.append(part.encoded)
             size += part.size
             # With large values, a few keys fill a slice, so checking more would waste time.
             keys = part.size if len(part.encoded) > SLICE_BYTES else min(2 * keys, SLICE_KEYS)
             room_bytes -= len(part.encoded)
-            assert part.last_key is not None, "the range has fewer keys than were counted"
-            start = part.last_key + b"\0"
+            assert part.next_key or size == wanted, "the range has fewer keys than were counted"
+            start = part.next_key or start
+            blocking_reads = 1 if part.prefetch else 0
+            if part.prefetch:
+                async with self._prefetching:
+                    await asyncio.to_thread(part.prefetch)
         return b"".join(parts), size, start
 
     def _ending(self, revision: int, has_more: bool, count: int) -> tuple[bytes, bytes]:

@@ -396,10 +396,11 @@ class Applier:
         stop: int = start + COMMAND_HEADER.size + length
         begun_s = operations.clock()
         result: ApplyResult | None = None
+        work: Step = None
         while True:
-            yield from self._pause()
+            yield from self._pause(work)
             try:
-                next(steps)
+                work = next(steps)
             except StopIteration as done:
                 result = done.value
                 break

@@ -21,6 +21,7 @@ from kvnode.apply.ranges import stop_of
 from kvnode.mvcc.records import varint
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import RangeRequest
+from kvnode.steps import Step
 
 __all__ = ["LONG_BYTES", "LongRange", "is_long"]
 
@@ -106,6 +107,10 @@ class LongRange:
         #: Versions whose records are still to be read, and how many versions were chosen so far.
         self._pending: Iterator[KeyVersion] = iter(())
         self._chosen = 0
+        #: The next of these versions, already taken from ``_pending``.
+        self._next: list[KeyVersion] = []
+        #: A call that a thread should make before the next step.
+        self.prefetch: Step = None
         self._has_more = False
         #: Sorted runs, to be merged if the response isn't in key order.
         self._runs: list[list[tuple[bytes | int, bytes, int]]] = []
@@ -227,10 +232,13 @@ class LongRange:
 
     def _read_slice(self, store: Store) -> bool:
         """Read the records of some pending versions.  Return whether there were any."""
-        versions = islice(self._pending, SLICE_PAIRS)
-        pairs, count = encode_pairs(store, versions, self._request.keys_only, SLICE_BYTES)
-        if not count:
+        self._next += islice(self._pending, SLICE_PAIRS - len(self._next))
+        if not self._next:
             return False
+        pairs, count, self.prefetch = encode_pairs(
+            store, self._next, self._request.keys_only, SLICE_BYTES, 1 if self.prefetch else 0
+        )
+        del self._next[:count]
         self._parts.append(pairs)
         self.size_bytes += len(pairs)
         self.held_bytes += len(pairs)

@@ -10,7 +10,7 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import length_prefixed, varint
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
-from kvnode.steps import Steps
+from kvnode.steps import Step, Steps
 
 __all__ = ["LongTxn", "is_long_txn"]
 
@@ -50,6 +50,7 @@ class LongTxn:
         # Enough to read everything once.  Without a limit, 128 ranges could each return all data.
         self._reader = RangeReader(store, store.retained_bytes + MAX_RESPONSE_BYTES)
         self._steps = self._read(request)
+        self.prefetch: Step = None
         self._succeeded = False
         #: The serialized header of each range's response.  Within a transaction it has only the revision.
         self._inner_header = b"\x0a" + length_prefixed(b"\x18" + varint(self.header_revision))
@@ -77,7 +78,7 @@ class LongTxn:
         if self.is_outdated(store):
             raise CompactedError
         try:
-            next(self._steps)
+            self.prefetch = next(self._steps)
         except StopIteration:
             return True
         return False

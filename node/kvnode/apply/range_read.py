@@ -12,9 +12,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from kvnode.apply.ranges import stop_of
 from kvnode.mvcc.records import encode_record, parse_record, varint
-from kvnode.mvcc.revision import MAIN_SHIFT
+from kvnode.mvcc.revision import MAIN_SHIFT, key_of
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
+from kvnode.steps import Step
 
 __all__ = [
     "KeyVersion",
@@ -36,6 +37,9 @@ _BY_KEY: Final = RangeRequest.SortTarget.KEY
 _BY_VERSION: Final = RangeRequest.SortTarget.VERSION
 _BY_CREATE: Final = RangeRequest.SortTarget.CREATE
 _BY_MOD: Final = RangeRequest.SortTarget.MOD
+
+#: A range with at most this many pairs waits for the disk in the event loop, and not behind long ranges.
+_FEW_PAIRS: Final = 8
 
 #: A key and its packed revision.
 KeyVersion: TypeAlias = tuple[bytes, int]
@@ -59,7 +63,7 @@ def execute_range(store: Store, request: RangeRequest) -> RangeResponse:
 
 
 class LongResponseError(Exception):
-    """The response is larger than it was estimated to be, so it must be read in slices."""
+    """The response must be read in slices: it is larger than estimated, or must wait for the disk."""
 
 
 def encode_range(store: Store, request: RangeRequest, limit_bytes: int = sys.maxsize) -> bytes:
@@ -68,7 +72,7 @@ def encode_range(store: Store, request: RangeRequest, limit_bytes: int = sys.max
     To complete it, put a serialized message with only the header in front.  Raises as ``execute_range``.
 
     Raises:
-        LongResponseError: the response has several pairs with more than ``limit_bytes``.
+        LongResponseError: only if ``limit_bytes`` is given.
     """
     operations = store.operations
     operations.ranges += 1
@@ -97,8 +101,10 @@ def _encode_range(store: Store, request: RangeRequest, limit_bytes: int) -> byte
         record = store.record(found.versions[0][1])
         parts += (b"\x12", varint(len(record)), record)
     else:
-        pairs, _ = encode_pairs(store, found.versions, request.keys_only, limit_bytes)
-        if len(found.versions) > 1 and len(pairs) > limit_bytes:
+        wanted = len(found.versions)
+        blocking_reads = wanted if wanted <= _FEW_PAIRS or limit_bytes == sys.maxsize else 0
+        pairs, count, _ = encode_pairs(store, found.versions, request.keys_only, limit_bytes, blocking_reads)
+        if count < wanted:
             raise LongResponseError
         parts.append(pairs)
     if found.has_more:
@@ -114,8 +120,10 @@ class RangeSlice(NamedTuple):
     #: The ``kvs`` field of a serialized RangeResponse.
     encoded: bytes
     size: int
-    #: The last key that was checked, or None at the end of the range.
-    last_key: bytes | None
+    #: Where the next slice starts, or None at the end of the range.
+    next_key: bytes | None
+    #: See ``encode_pairs``.
+    prefetch: Step
 
 
 def encode_slice(
@@ -128,6 +136,7 @@ def encode_slice(
     limit_keys: int,
     limit_bytes: int,
     keys_only: bool = False,
+    blocking_reads: int = sys.maxsize,
 ) -> RangeSlice:
     """Return the first pairs of a range at ``revision``, if any of the first keys was live then.
 
@@ -140,16 +149,17 @@ def encode_slice(
         limit_keys: check at most this many keys, because most may have been created later.
         limit_bytes: no pair is added once the slice is larger.
         keys_only: leave the values out.
+        blocking_reads: see ``encode_pairs``.
 
     Raises:
         FutureRevisionError, CompactedError: the revision can't be read.
     """
     store.check_revision(revision)
     versions, last_key = store.index.slice_at(start, stop, revision, limit_keys)
-    pairs, count = encode_pairs(store, versions[:limit], keys_only, limit_bytes)
-    if count == limit or len(pairs) > limit_bytes:
-        last_key = versions[count - 1][0]
-    return RangeSlice(pairs, count, last_key)
+    pairs, count, prefetch = encode_pairs(store, versions[:limit], keys_only, limit_bytes, blocking_reads)
+    if count < len(versions):
+        return RangeSlice(pairs, count, versions[count][0], prefetch)
+    return RangeSlice(pairs, count, None if last_key is None else last_key + b"\0", None)
 
 
 def _find(store: Store, request: RangeRequest, revision: int | None) -> _Found:
@@ -245,20 +255,30 @@ def sorted_rows(
 
 
 def encode_pairs(
-    store: Store, versions: Iterable[KeyVersion], keys_only: bool, limit_bytes: int
-) -> tuple[bytes, int]:
-    """Return the ``kvs`` field of a serialized RangeResponse, and how many pairs it has.
+    store: Store, versions: list[KeyVersion], keys_only: bool, limit_bytes: int, blocking_reads: int
+) -> tuple[bytes, int, Step]:
+    """Return the ``kvs`` field of a serialized RangeResponse, how many pairs it has, and perhaps a prefetch.
 
-    Stops after the record that takes the total above ``limit_bytes``.
+    Stops after the record that takes the total above ``limit_bytes``.  Only the first ``blocking_reads``
+    records may wait for the disk.  If a later one would, this stops before it and returns a prefetch, which
+    the caller runs in a thread.  The kernel may drop the value again, so the next call must allow one
+    blocking read.
     """
     parts: list[bytes] = []
-    for key, packed in versions:
-        record = _without_value(store, key, packed) if keys_only else store.scanned_record(packed)
+    record: bytes | None
+    for count, (key, packed) in enumerate(versions):
+        if keys_only:
+            record = _without_value(store, key, packed)
+        else:
+            record = store.scanned_record(packed) if count < blocking_reads else store.cached_record(packed)
+        if record is None:
+            keys = map(key_of, map(itemgetter(1), versions[count:]))
+            return b"".join(parts), count, store.engine.prefetch(keys)
         parts += (b"\x12", varint(len(record)), record)
         limit_bytes -= len(record)
         if limit_bytes < 0:
             break
-    return b"".join(parts), len(parts) // 3
+    return b"".join(parts), len(parts) // 3, None
 
 
 def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:

@@ -183,7 +183,7 @@ class RangeReader:
         if not parts:
             reading = self.reading = LongRange(store, request)
             while not reading.step(store) and reading.size_bytes <= self.room_bytes:
-                yield None
+                yield reading.prefetch
             store.operations.ranges += 1
             parts = reading.parts(b"")
             self.reading = None

@@ -217,6 +217,10 @@ class Store:
             )
         return record
 
+    def cached_record(self, packed: int) -> bytes | None:
+        """Like ``scanned_record``, but return None instead of waiting for the disk to read a large value."""
+        return self._young.get(packed) or self._old.get(packed) or self.engine.get_cached(key_of(packed))
+
     def outline(self, packed: int) -> bytes:
         """Return the record of a change like ``scanned_record``, but perhaps without a large value."""
         record = self._young.get(packed) or self._old.get(packed) or self.engine.outline(key_of(packed))[0]

@@ -10,10 +10,10 @@ of ``sync`` has returned.  A batch is applied as a whole or not at all.
 Threads: one thread may call ``write`` and ``sync`` while others read.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Protocol
 
-from kvnode.steps import Steps
+from kvnode.steps import Step, Steps
 
 __all__ = ["Engine", "LogBatch", "LogEngine", "ReadView", "Reading", "Snapshot", "WriteBatch"]
 
@@ -134,6 +134,15 @@ class Engine(ReadView, Protocol):
 
     def outline(self, key: bytes) -> tuple[bytes, int]:
         """Return a record like ``outlines``, and its whole size; nothing and 0 if there is none."""
+
+    def get_cached(self, key: bytes) -> bytes | None:
+        """Like ``get``, but return None instead of waiting for the disk to read a large value."""
+
+    def prefetch(self, keys: Iterable[bytes]) -> Step:
+        """Return a call that reads the large values of the first keys into the kernel's cache.
+
+        Any thread may make the call at any time.  It never fails.
+        """
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         """Give the space of some deleted records back, in steps.  Return whether there were any.

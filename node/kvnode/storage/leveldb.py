@@ -26,7 +26,7 @@ import shutil
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -40,7 +40,7 @@ if sys.version_info >= (3, 12):
 else:
     import plyvel
 
-from kvnode.steps import Steps
+from kvnode.steps import Step, Steps
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.engine import Reading
 from kvnode.storage.errors import (
@@ -118,6 +118,8 @@ STATE_OPTIONS: Final = LevelDbOptions(
 
 #: Files with values that stay open for single reads.
 _OPEN_VALUE_FILES: Final = 64
+#: Records in one prefetch.  A sync of the log may have to wait behind all of their reads.
+_PREFETCH_RECORDS: Final = 64
 #: Values that one write moves from a nearly empty file into LevelDB.
 _MOVED_VALUES: Final = 16
 
@@ -253,17 +255,22 @@ class _View:
 
     def get(self, key: bytes, /) -> bytes | None:
         """See ``ReadView``; only the thread that closes the engine may call this."""
+        record = self._stored(key)
+        if record is not None and is_reference(key, record):
+            return self._with_value(self._reader, record)
+        return record
+
+    def _stored(self, key: bytes) -> bytes | None:
+        """``get`` with a reference instead of a large value."""
         try:
-            value: bytes | None = self._get(key, verify_checksums=True)
+            record: bytes | None = self._get(key, verify_checksums=True)
         except (plyvel.Error, RuntimeError) as error:
             _raise_for_read(self.path, error, self._in_use.on_damage)
-        if value is not None and is_reference(key, value):
-            return self._with_value(self._reader, value)
-        return value
+        return record
 
-    def _with_value(self, reader: ValueReader, record: bytes) -> bytes:
+    def _with_value(self, reader: ValueReader, record: bytes, may_wait: bool = True) -> bytes:
         try:
-            return reader.with_value(record)
+            return reader.with_value(record, may_wait)
         except StorageCorruptError as damage:
             if self._in_use.is_closed:  # then its files may be deleted
                 raise StorageClosedError(self.path, "closed") from damage
@@ -521,13 +528,20 @@ class LevelDbEngine(_View):
                 yield key, record, len(record)
 
     def outline(self, key: bytes) -> tuple[bytes, int]:
-        try:
-            record: bytes | None = self._get(key, verify_checksums=True)
-        except (plyvel.Error, RuntimeError) as error:
-            _raise_for_read(self.path, error, self._in_use.on_damage)
+        record = self._stored(key)
         if record is None:
             return b"", 0
         return without_value(record) if is_reference(key, record) else (record, len(record))
+
+    def get_cached(self, key: bytes) -> bytes | None:
+        record = self._stored(key)
+        if record is not None and is_reference(key, record):
+            return self._with_value(self._reader, record, may_wait=False) or None
+        return record
+
+    def prefetch(self, keys: Iterable[bytes]) -> Step:
+        stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
+        return self._values.prefetch([record for key, record in stored if is_reference(key, record)])
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         # The values come first: no batch may be open when that work begins.

@@ -27,6 +27,7 @@ import re
 import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from io import FileIO
 from pathlib import Path
@@ -36,7 +37,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from kvnode.pb.kv_pb2 import KeyValue
-from kvnode.steps import Steps
+from kvnode.steps import Step, Steps
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.engine import Reading
 from kvnode.storage.errors import StorageCorruptError, StorageError
@@ -82,6 +83,10 @@ _FILES_AT_ONCE: Final = 64
 #: After these errors, the next link may succeed: there was no space, or the log has just moved the entry to
 #: another segment.
 _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENOENT)
+#: A prefetch ends after this many bytes.
+_PREFETCH_BYTES: Final = 2 << 20
+#: Read only from the kernel's cache, where the system can.
+_NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
 #: FALLOC_FL_KEEP_SIZE and FALLOC_FL_PUNCH_HOLE.
 _PUNCH_HOLE: Final = 1 | 2
 
@@ -206,6 +211,17 @@ class ValueFiles:
         if file is None:
             raise StorageCorruptError(self._directory, f"segment {number} is missing")
         return file.path
+
+    def prefetch(self, references: list[bytes]) -> Step:
+        """Return a call that reads the first of these values into the kernel's cache."""
+        extents: list[tuple[str, int, int]] = []
+        room_bytes = _PREFETCH_BYTES
+        for record in references:
+            _, number, start, size, _, _ = _REFERENCE.unpack_from(record)
+            if room_bytes > 0 and number in self._files:
+                room_bytes -= size
+                extents.append((self._files[number].path, start, start + size))
+        return partial(_prefetch, extents)
 
     # Readers, in any thread.
 
@@ -416,16 +432,19 @@ class ValueReader:
         open_files: How many files to keep open.
     """
 
-    __slots__ = ("_files", "_open", "_open_files")
+    __slots__ = ("_can_avoid_waiting", "_files", "_open", "_open_files")
 
     def __init__(self, files: ValueFiles, open_files: int) -> None:
         self._files = files
         self._open_files = open_files
+        self._can_avoid_waiting = _NO_WAIT != 0
         #: File objects and not descriptors, because Python closes them even if nobody calls ``close``.
         self._open: dict[int, FileIO] = {}
 
-    def with_value(self, record: bytes) -> bytes:
+    def with_value(self, record: bytes, may_wait: bool) -> bytes:
         """Return a record with its value in place of the reference.
+
+        Without ``may_wait``, return no bytes unless the value is in the kernel's cache.
 
         Raises:
             StorageCorruptError: The value is missing or damaged.
@@ -438,7 +457,10 @@ class ValueReader:
                 if len(self._open) >= self._open_files:
                     self._open.pop(next(iter(self._open))).close()
                 file = self._open[number] = FileIO(path)
-            value = os.pread(file.fileno(), size, offset)
+            if may_wait or not self._can_avoid_waiting:
+                value = os.pread(file.fileno(), size, offset)
+            elif not (value := self._read_cached(file.fileno(), size, offset)):
+                return b""
         except OSError as error:
             # Other errors, such as a lack of descriptors or memory, say nothing about the data.
             is_damage = error.errno in (errno.EIO, errno.ENOENT)
@@ -448,6 +470,15 @@ class ValueReader:
             raise StorageCorruptError(path, f"at byte {offset}: the value fails its checksum")
         at += _REFERENCE_BYTES
         return b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
+
+    def _read_cached(self, descriptor: int, size: int, offset: int) -> bytes:
+        buffer = bytearray(size)
+        try:
+            return bytes(buffer) if os.preadv(descriptor, [buffer], offset, _NO_WAIT) == size else b""
+        except OSError as error:
+            # Some file systems don't know the flag.  The read that waits will report any other error.
+            self._can_avoid_waiting = error.errno != errno.EOPNOTSUPP
+            return b""
 
     def close(self) -> None:
         """Close the files.  They are opened again when needed."""
@@ -487,6 +518,22 @@ def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
     value = pair.value
     at = len(record) - KeyValue(lease=pair.lease).ByteSize() - len(value)
     return (value, at) if len(value) >= LARGE_BYTES and record.startswith(value, at) else (b"", 0)
+
+
+def _prefetch(extents: list[tuple[str, int, int]]) -> None:
+    """Read parts of files, each given by path, start and stop.  The disk gets all requests at once."""
+    merged: list[tuple[str, int, int]] = []
+    for path, start, stop in sorted(extents):
+        is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < _BLOCK_BYTES
+        merged.append((path, merged.pop()[1] if is_adjacent else start, stop))
+    # A file may be gone by now.  One is open at a time, because a member reserves few descriptors.
+    with suppress(OSError):
+        for path, start, stop in merged:
+            with FileIO(path) as file:
+                os.posix_fadvise(file.fileno(), start, stop - start, os.POSIX_FADV_WILLNEED)
+        for path, start, stop in merged:
+            with FileIO(path) as file:
+                os.pread(file.fileno(), stop - start, start)
 
 
 def _measure(file: ValueFile) -> None:

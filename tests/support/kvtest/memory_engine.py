@@ -5,10 +5,11 @@ later one that a given function chooses.  ``faults`` makes the next writes fail.
 random numbers or threads.
 """
 
-from collections.abc import Callable, Iterator
+import zlib
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from kvnode.steps import Steps
+from kvnode.steps import Step, Steps
 from kvnode.storage.errors import StorageClosedError, StorageError, StorageFullError
 from sortedcontainers import SortedDict
 
@@ -216,6 +217,13 @@ class MemoryEngine(_View):
     def outline(self, key: bytes) -> tuple[bytes, int]:
         record = self.get(key) or b""
         return record, len(record)
+
+    def get_cached(self, key: bytes) -> bytes | None:
+        """Treat some records as if the kernel never kept them, so that all tests of lists meet that case."""
+        return self.get(key) if zlib.crc32(key) % 16 else None
+
+    def prefetch(self, keys: Iterable[bytes]) -> Step:
+        return lambda: None
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         yield from ()
