@@ -22,8 +22,13 @@ FREE_SPACE_PART = 4
 #: Otherwise each restart in a busy cluster would cost a copy of the state.  A start reads the whole log,
 #: which takes longer the more it keeps.
 ABSENCE_BYTES = 512 * 2**20
-#: The log never keeps many more entries, because each needs some 200 bytes of memory, and time at a start.
+#: The usual limit for the entries, because each needs some 200 bytes of memory, and time at a start.
 MAX_ENTRIES = 500_000
+#: A large state takes minutes to send.  So for a slower member, the log may keep one entry for each so many
+#: bytes of state.
+STATE_BYTES_PER_ENTRY = 16 * 2**10
+#: A compaction deletes at most this many entries beyond the number of new ones, because writes wait for it.
+SHRINK_ENTRIES = 20_000
 
 log = logging.getLogger(__name__)
 
@@ -69,14 +74,16 @@ class LogCompaction:
         """Sync the current state, then delete the log entries that it contains."""
         applier = self._state.applier
         index, conf_state = applier.applied_index, applier.conf_state
+        most = index - self._compacted_index + SHRINK_ENTRIES
         self._compacted_index, self._compacted_bytes = index, self._applied_bytes
         await self._state.thread.run(applier.engine.sync, is_write=True)
         if self._state.applier is applier:
-            self._compact(index, conf_state)
+            self._compact(index, conf_state, most)
             # A job of its own: the log must not grow meanwhile.
             self._jobs.start("freeing space", self._state.free_space)
 
-    def _compact(self, index: Index, conf_state: ConfState) -> None:
+    def _compact(self, index: Index, conf_state: ConfState, most: int) -> None:
+        """Delete at most ``most`` of the entries up to ``index``."""
         self._log.create_snapshot(index, conf_state)
         needed = self._needed_by_peers()
         spare_bytes = min(self._state.used_bytes, self._stats.disk_free_bytes // FREE_SPACE_PART)
@@ -87,13 +94,17 @@ class LogCompaction:
             keep_from, usual_bytes = min(index - self._catch_up_count, needed), LOG_BYTES
         while len(self._marks) > 1:
             mark, bytes_before = self._marks[0]
-            limit_bytes = usual_bytes if mark <= needed else max(LOG_BYTES, spare_bytes)
-            if self._applied_bytes - bytes_before <= limit_bytes and index - mark <= MAX_ENTRIES:
+            limit_bytes, limit_entries = usual_bytes, MAX_ENTRIES
+            if mark > needed:
+                limit_bytes = max(LOG_BYTES, spare_bytes)
+                limit_entries = max(MAX_ENTRIES, self._state.used_bytes // STATE_BYTES_PER_ENTRY)
+            if self._applied_bytes - bytes_before <= limit_bytes and index - mark <= limit_entries:
                 break
             keep_from = max(keep_from, min(mark, index))
             self._marks.popleft()
         while len(self._marks) > 1 and self._marks[0][0] < keep_from:
             self._marks.popleft()
+        keep_from = min(keep_from, self._log.first_index() + most)
         if keep_from > self._log.first_index():
             self._log.compact(keep_from)
             log.info("compacted the log up to index %d", keep_from)
@@ -113,7 +124,8 @@ class LogCompaction:
         first = self._log.first_index()
         needed = self._state.applier.applied_index
         for member_id, progress in self._consensus.node.status().progress.items():
-            if not progress.recent_active:
+            # A member that opens a large snapshot may be too busy to answer for a while.
+            if not (progress.recent_active or progress.pending_snapshot):
                 continue
             peer_index = max(progress.match_index, self._snapshots.sent_index(member_id))
             if peer_index + 1 >= first:
