@@ -121,15 +121,20 @@ class Snapshots:
         begun_s = self._loop.time()
         snapshot = self.open(CLIENT_CHUNK_BYTES)
         left = snapshot.size_bytes
+
+        def read() -> asyncio.Future[bytes | None]:
+            return self._loop.run_in_executor(self._reader, next, snapshot.chunks, None)
+
+        reading = read()
         try:
-            while (
-                chunk := await self._loop.run_in_executor(self._reader, next, snapshot.chunks, None)
-            ) is not None:
+            while (chunk := await asyncio.shield(reading)) is not None:
+                reading = read()  # while the caller sends this chunk
                 left = max(left - len(chunk), 0)
                 yield chunk, left
             self._stats.snapshot_s.observe(self._loop.time() - begun_s)
         finally:
-            snapshot.close()
+            # The thread may still be using the snapshot.
+            reading.add_done_callback(lambda _: snapshot.close())
 
     def send(self, message: InstallSnapshot) -> None:
         """Stream the current state to the peer that ``message`` is for."""
