@@ -21,6 +21,9 @@ __all__ = ["Compaction"]
 
 #: Maximum number of records that a compaction examines at once, even if --compaction-batch-limit is higher.
 SLICE_RECORDS = 250
+#: Slices get smaller while they take longer than this, for example because each record waits for the disk.
+SLICE_S = 0.01
+MIN_SLICE_RECORDS = 16
 #: A compaction pauses only after it has examined this many records for each new put.  Otherwise a busy member
 #: would write faster than it deletes, and fill its disk.
 RECORDS_PER_PUT = 2
@@ -48,6 +51,7 @@ class Compaction:
         self._saved_index = saved_index
         self._jobs = jobs
         self._stats = stats
+        self._slice_records = MIN_SLICE_RECORDS
 
     def start(self) -> None:
         """Delete compacted revisions in the background, if there are any."""
@@ -62,18 +66,17 @@ class Compaction:
     async def _delete_compacted(self) -> None:
         stats, config = self._stats, self._config
         stats.compaction_begun_s = time.time()
-        records = min(config.compaction_batch_limit, SLICE_RECORDS)
-        pause_s = config.compaction_sleep_interval_s * records / config.compaction_batch_limit
+        record_pause_s = config.compaction_sleep_interval_s / config.compaction_batch_limit
         await self._saved_index.save_if_outdated()
         puts_before, examined = stats.operations.puts, 0
         turn_begun_s = time.perf_counter()
-        while self._delete_slice(records):
+        while records := self._delete_slice():
             store = self._state.applier.store
             if not (store.is_paused or store.holds):  # else the slice may have done nothing
                 examined += records
             took_s = time.perf_counter() - turn_begun_s
             if store.holds or examined >= RECORDS_PER_PUT * (stats.operations.puts - puts_before):
-                await asyncio.sleep(max(pause_s, took_s))
+                await asyncio.sleep(max(records * record_pause_s, took_s))
             elif store.is_paused or took_s >= CATCH_UP_S:
                 await asyncio.sleep(0)
             else:
@@ -84,12 +87,16 @@ class Compaction:
         self._jobs.start("freeing space", self._state.free_space)
         stats.compaction_ms.observe((time.time() - stats.compaction_begun_s) * 1000)
 
-    def _delete_slice(self, records: int) -> bool:
-        """Return whether more records remain."""
+    def _delete_slice(self) -> int:
+        """Return the size of the slice in records, or 0 if it was the last."""
+        records = min(self._slice_records, self._config.compaction_batch_limit)
         begun_s = time.perf_counter()
         is_unfinished = self._state.applier.store.compact_step(records)
-        self._stats.compaction_slice_ms.observe((time.perf_counter() - begun_s) * 1000)
-        return is_unfinished
+        took_s = time.perf_counter() - begun_s
+        self._stats.compaction_slice_ms.observe(took_s * 1000)
+        fitting = int(records * SLICE_S / max(took_s, SLICE_S / 2))
+        self._slice_records = max(MIN_SLICE_RECORDS, min(fitting, SLICE_RECORDS))
+        return records if is_unfinished else 0
 
     async def follow_policy(self) -> None:
         """As leader: compact as ``--auto-compaction-mode`` and ``--auto-compaction-retention`` say."""

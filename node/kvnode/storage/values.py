@@ -376,14 +376,15 @@ class ValueFiles:
         Leave out files whose deleted values are still being read, and files with a second name: the log still
         has them, or somebody is copying them.
         """
-        free = (
-            file
-            for file in self._order
-            if not file.is_checked
-            and not self.has_reading_before(file.deleted_at)
-            and os.stat(file.path).st_nlink == 1
-        )
-        found = list(itertools.islice(free, _FILES_AT_ONCE))
+        found: list[ValueFile] = []
+        # No generator expression: compiled, it would look at all files, and a large store has thousands.
+        for file in self._order:
+            if len(found) == _FILES_AT_ONCE:
+                break
+            if file.is_checked or self.has_reading_before(file.deleted_at):
+                continue
+            if os.stat(file.path).st_nlink == 1:
+                found.append(file)
         for file in found:
             file.is_checked = True
         return found

@@ -38,7 +38,7 @@ DEFAULT_WINDOW_BYTES: Final = 65535
 PORTION_BYTES: Final = 128 * 1024
 #: A connection writes at most this many portions in a turn.  Otherwise a client that reads fast enough would
 #: keep the event loop busy for its whole answer: 0.2 s for 400 MB.
-TURN_PORTIONS: Final = 32
+TURN_PORTIONS: Final = 8
 #: If a client doesn't read, and this much waits for it, its own requests are no longer read.
 STALLED_BYTES: Final = 2**20
 #: How many reset streams to remember; the client may not have heard of these resets yet.
