@@ -381,10 +381,31 @@ async def test_puts_go_on_while_a_list_waits_for_the_disk(
     await fill(served)
     expected = await answers()
     monkeypatch.setattr(Store, "cached_record", lambda *_: None)
-    monkeypatch.setattr(MemoryEngine, "prefetch", lambda *_: wait_for_the_disk)
+    monkeypatch.setattr(MemoryEngine, "plan_prefetch", lambda *_: wait_for_the_disk)
     listing = asyncio.create_task(answers())
     assert await asyncio.to_thread(is_waiting.wait, DEADLINE_S)
     await served.put(b"k005", b"later")
     assert not listing.done()
     has_read.set()
     assert await listing == expected
+
+
+async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    has_begun = asyncio.Event()
+
+    def never_end(reading: LongTxn, store: Store) -> bool:
+        reading.size_bytes = 2 * long_ranges.LIMIT_BYTES
+        has_begun.set()
+        return False
+
+    monkeypatch.setattr(LongTxn, "step", never_end)
+    monkeypatch.setattr(Store, "cached_record", lambda *_: None)
+    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}])
+    huge = asyncio.ensure_future(served.client.kv("KV/Txn", request))
+    await has_begun.wait()
+    page = await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=10))
+    assert len(page.kvs) == 10
+    assert huge.cancel(), "it was still being read"

@@ -28,7 +28,7 @@ def open_slowly(*args, **kwargs):
     return Applier(*args, **kwargs)
 
 snapshots.Applier = open_slowly
-log_compaction.LOG_BYTES, log_compaction.MAX_ENTRIES = 2 << 20, 20
+log_compaction.LOG_BYTES, log_compaction.MAX_ENTRIES, log_compaction.SLICE_ENTRIES = 2 << 20, 20, 10
 sys.exit(main())
 """
 

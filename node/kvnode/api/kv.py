@@ -62,6 +62,9 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
+        #: For ranges that looked short, but were larger or had to wait for the disk.  In the same queue, they
+        #: would wait until a huge range is done.
+        self._slow_ranges = LongRanges(gate)
         self._copying = CopyingWrites(gate.member.config.request_timeout_s)
         self._large = LargeResponses()
         self._max_txn_ops = gate.member.config.max_txn_ops
@@ -94,14 +97,15 @@ class KvService:
             check()
             # Get the store only now: a snapshot may have replaced the state while the read waited.
             store = self._member.applier.store
-            if not (request.range_end and is_long(store, request)):
-                try:
-                    answer = encode_range(store, request, LONG_BYTES)
-                    return self._gate.encoded_header(store.current_revision) + answer
-                except LongResponseError:
-                    pass  # a few of the pairs are much larger than most
-            self._long_ranges.begin(call, request, check)
-            return None
+            if request.range_end and is_long(store, request):
+                self._long_ranges.begin(call, request, check)
+                return None
+            try:
+                answer = encode_range(store, request, LONG_BYTES)
+            except LongResponseError:
+                self._slow_ranges.begin(call, request, check)
+                return None
+            return self._gate.encoded_header(store.current_revision) + answer
 
         self._read(call, execute, request.serializable)
 

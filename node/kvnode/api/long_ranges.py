@@ -6,7 +6,7 @@ milliseconds for it.  An answer shows the state at the moment when its range beg
 Ranges take turns while their unfinished answers are small enough to be held in memory.  Above that limit, one
 range is read to its end before the next one goes on.
 
-Large values that are not in the kernel's cache are prefetched in a thread.  All ranges wait meanwhile, so
+Large values that are not in the kernel's cache are prefetched in a thread.  The queue waits meanwhile, so
 that syncs of the log wait behind only a few reads.
 """
 
@@ -48,7 +48,7 @@ class _Reading(NamedTuple):
 
 
 class LongRanges:
-    """The long ranges of one member."""
+    """A queue of long ranges."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate

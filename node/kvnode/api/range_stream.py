@@ -2,7 +2,7 @@
 
 A piece contains as many pairs as fit into about ``--max-request-bytes``.  It is read in slices of a few
 milliseconds, and the event loop does other work between them, so a list of a million keys delays nobody.
-Between slices only the last key is held.  The records of the revision stay readable until they are compacted;
+Between slices only the next key is held.  The records of the revision stay readable until they are compacted;
 then the stream ends with the same error as a range.
 """
 
@@ -45,7 +45,7 @@ class RangeStreams:
         self._gate = gate
         self._member: MemberPort = gate.member
         self._turn = Turn(SHORT_TURN_S)
-        #: One prefetch at a time, so that syncs of the log wait behind only a few reads.
+        #: Streams take turns to prefetch, so that syncs of the log wait behind only a few reads.
         self._prefetching = asyncio.Lock()
 
     async def serve(self, call: StreamCall) -> None:

@@ -4,6 +4,7 @@ from typing import Final
 
 from kvnode.apply.errors import RangesTooLargeError
 from kvnode.apply.long_range import is_long
+from kvnode.apply.range_read import SHORT_PAIRS
 from kvnode.apply.ranges import stop_of
 from kvnode.apply.txn import MAX_RESPONSE_BYTES, RangeReader, check_branch, choose_branch
 from kvnode.mvcc.errors import CompactedError
@@ -14,9 +15,8 @@ from kvnode.steps import Step, Steps
 
 __all__ = ["LongTxn", "is_long_txn"]
 
-#: A transaction with at most this many ranges, each with at most so many pairs, is read at once.
+#: A transaction with at most this many ranges, each with at most ``SHORT_PAIRS``, is read at once.
 SHORT_RANGES: Final = 4
-SHORT_PAIRS: Final = 8
 
 
 def is_long_txn(store: Store, request: TxnRequest) -> bool:

@@ -18,6 +18,7 @@ from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.steps import Step
 
 __all__ = [
+    "SHORT_PAIRS",
     "KeyVersion",
     "LongResponseError",
     "RangeSlice",
@@ -38,8 +39,8 @@ _BY_VERSION: Final = RangeRequest.SortTarget.VERSION
 _BY_CREATE: Final = RangeRequest.SortTarget.CREATE
 _BY_MOD: Final = RangeRequest.SortTarget.MOD
 
-#: A range with at most this many pairs waits for the disk in the event loop, and not behind long ranges.
-_FEW_PAIRS: Final = 8
+#: Ranges of up to this many pairs are read at once, even if the event loop has to wait for the disk.
+SHORT_PAIRS: Final = 8
 
 #: A key and its packed revision.
 KeyVersion: TypeAlias = tuple[bytes, int]
@@ -72,7 +73,8 @@ def encode_range(store: Store, request: RangeRequest, limit_bytes: int = sys.max
     To complete it, put a serialized message with only the header in front.  Raises as ``execute_range``.
 
     Raises:
-        LongResponseError: only if ``limit_bytes`` is given.
+        LongResponseError: the response exceeds ``limit_bytes``, or must wait for the disk.  Never raised
+            without a limit.
     """
     operations = store.operations
     operations.ranges += 1
@@ -102,7 +104,7 @@ def _encode_range(store: Store, request: RangeRequest, limit_bytes: int) -> byte
         parts += (b"\x12", varint(len(record)), record)
     else:
         wanted = len(found.versions)
-        blocking_reads = wanted if wanted <= _FEW_PAIRS or limit_bytes == sys.maxsize else 0
+        blocking_reads = wanted if wanted <= SHORT_PAIRS or limit_bytes == sys.maxsize else 0
         pairs, count, _ = encode_pairs(store, found.versions, request.keys_only, limit_bytes, blocking_reads)
         if count < wanted:
             raise LongResponseError
@@ -273,7 +275,7 @@ def encode_pairs(
             record = store.scanned_record(packed) if count < blocking_reads else store.cached_record(packed)
         if record is None:
             keys = map(key_of, map(itemgetter(1), versions[count:]))
-            return b"".join(parts), count, store.engine.prefetch(keys)
+            return b"".join(parts), count, store.engine.plan_prefetch(keys)
         parts += (b"\x12", varint(len(record)), record)
         limit_bytes -= len(record)
         if limit_bytes < 0:

@@ -51,7 +51,7 @@ class Compaction:
         self._saved_index = saved_index
         self._jobs = jobs
         self._stats = stats
-        self._slice_records = MIN_SLICE_RECORDS
+        self._slice_records = min(SLICE_RECORDS, config.compaction_batch_limit)
 
     def start(self) -> None:
         """Delete compacted revisions in the background, if there are any."""
@@ -70,13 +70,12 @@ class Compaction:
         await self._saved_index.save_if_outdated()
         puts_before, examined = stats.operations.puts, 0
         turn_begun_s = time.perf_counter()
-        while records := self._delete_slice():
+        while (records := self._delete_slice()) is not None:
             store = self._state.applier.store
-            if not (store.is_paused or store.holds):  # else the slice may have done nothing
-                examined += records
+            examined += records
             took_s = time.perf_counter() - turn_begun_s
             if store.holds or examined >= RECORDS_PER_PUT * (stats.operations.puts - puts_before):
-                await asyncio.sleep(max(records * record_pause_s, took_s))
+                await asyncio.sleep(max(self._slice_records * record_pause_s, took_s))
             elif store.is_paused or took_s >= CATCH_UP_S:
                 await asyncio.sleep(0)
             else:
@@ -87,16 +86,20 @@ class Compaction:
         self._jobs.start("freeing space", self._state.free_space)
         stats.compaction_ms.observe((time.time() - stats.compaction_begun_s) * 1000)
 
-    def _delete_slice(self) -> int:
-        """Return the size of the slice in records, or 0 if it was the last."""
-        records = min(self._slice_records, self._config.compaction_batch_limit)
+    def _delete_slice(self) -> int | None:
+        """Compact a slice, and size the next one.  Return how many records it examined, or None when done."""
+        store, records = self._state.applier.store, self._slice_records
         begun_s = time.perf_counter()
-        is_unfinished = self._state.applier.store.compact_step(records)
+        is_unfinished = store.compact_step(records)
         took_s = time.perf_counter() - begun_s
         self._stats.compaction_slice_ms.observe(took_s * 1000)
-        fitting = int(records * SLICE_S / max(took_s, SLICE_S / 2))
-        self._slice_records = max(MIN_SLICE_RECORDS, min(fitting, SLICE_RECORDS))
-        return records if is_unfinished else 0
+        if not is_unfinished:
+            return None
+        if store.is_paused or store.holds:
+            return 0  # the slice may have done nothing
+        fitting = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
+        self._slice_records = min(fitting, SLICE_RECORDS, self._config.compaction_batch_limit)
+        return records
 
     async def follow_policy(self) -> None:
         """As leader: compact as ``--auto-compaction-mode`` and ``--auto-compaction-retention`` say."""

@@ -1,9 +1,10 @@
 """Deletes old log entries, once the state that contains them is on disk."""
 
+import asyncio
 import logging
 from collections import deque
 
-from kvnode.raft.types import ConfState, Index
+from kvnode.raft.types import Index
 from kvnode.server.config import NodeConfig
 from kvnode.server.consensus import Consensus
 from kvnode.server.jobs import Jobs
@@ -22,13 +23,14 @@ FREE_SPACE_PART = 4
 #: Otherwise each restart in a busy cluster would cost a copy of the state.  A start reads the whole log,
 #: which takes longer the more it keeps.
 ABSENCE_BYTES = 512 * 2**20
-#: The usual limit for the entries, because each needs some 200 bytes of memory, and time at a start.
+#: The log normally keeps at most this many entries.  Each takes some 200 bytes of memory, and slows a start.
 MAX_ENTRIES = 500_000
-#: A large state takes minutes to send.  So for a slower member, the log may keep one entry for each so many
-#: bytes of state.
+#: A large state takes minutes to send.  So while a member catches up, that limit rises to the state's size
+#: divided by this.
 STATE_BYTES_PER_ENTRY = 16 * 2**10
-#: A compaction deletes at most this many entries beyond the number of new ones, because writes wait for it.
-SHRINK_ENTRIES = 20_000
+#: Delete this many entries at a time, and pause in between, because writes wait for a deletion.
+SLICE_ENTRIES = 20_000
+SLICE_PAUSE_S = 0.05
 
 log = logging.getLogger(__name__)
 
@@ -74,17 +76,23 @@ class LogCompaction:
         """Sync the current state, then delete the log entries that it contains."""
         applier = self._state.applier
         index, conf_state = applier.applied_index, applier.conf_state
-        most = index - self._compacted_index + SHRINK_ENTRIES
         self._compacted_index, self._compacted_bytes = index, self._applied_bytes
         await self._state.thread.run(applier.engine.sync, is_write=True)
-        if self._state.applier is applier:
-            self._compact(index, conf_state, most)
-            # A job of its own: the log must not grow meanwhile.
-            self._jobs.start("freeing space", self._state.free_space)
-
-    def _compact(self, index: Index, conf_state: ConfState, most: int) -> None:
-        """Delete at most ``most`` of the entries up to ``index``."""
+        if self._state.applier is not applier:
+            return
         self._log.create_snapshot(index, conf_state)
+        keep_from = self._keep_from(index)
+        while keep_from > (slice_end := self._log.first_index() + SLICE_ENTRIES):
+            self._log.compact(slice_end)
+            await asyncio.sleep(SLICE_PAUSE_S)
+        if keep_from > self._log.first_index():
+            self._log.compact(keep_from)
+            log.info("compacted the log up to index %d", keep_from)
+        # A job of its own: the log must not grow meanwhile.
+        self._jobs.start("freeing space", self._state.free_space)
+
+    def _keep_from(self, index: Index) -> Index:
+        """Choose where the log should begin, at ``index`` or before.  Forget the earlier marks."""
         needed = self._needed_by_peers()
         spare_bytes = min(self._state.used_bytes, self._stats.disk_free_bytes // FREE_SPACE_PART)
         if self._state.used_bytes > ABSENCE_BYTES and self._is_peer_away():
@@ -104,10 +112,7 @@ class LogCompaction:
             self._marks.popleft()
         while len(self._marks) > 1 and self._marks[0][0] < keep_from:
             self._marks.popleft()
-        keep_from = min(keep_from, self._log.first_index() + most)
-        if keep_from > self._log.first_index():
-            self._log.compact(keep_from)
-            log.info("compacted the log up to index %d", keep_from)
+        return keep_from
 
     def _is_peer_away(self) -> bool:
         """Return whether this member leads, and another one doesn't answer or hasn't said what it has."""

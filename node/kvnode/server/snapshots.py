@@ -134,7 +134,7 @@ class Snapshots:
             self._stats.snapshot_s.observe(self._loop.time() - begun_s)
         finally:
             # The thread may still be using the snapshot.
-            reading.add_done_callback(lambda _: snapshot.close())
+            asyncio.gather(reading, return_exceptions=True).add_done_callback(lambda _: snapshot.close())
 
     def send(self, message: InstallSnapshot) -> None:
         """Stream the current state to the peer that ``message`` is for."""

@@ -138,7 +138,7 @@ class Engine(ReadView, Protocol):
     def get_cached(self, key: bytes) -> bytes | None:
         """Like ``get``, but return None instead of waiting for the disk to read a large value."""
 
-    def prefetch(self, keys: Iterable[bytes]) -> Step:
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         """Return a call that reads the large values of the first keys into the kernel's cache.
 
         Any thread may make the call at any time.  It never fails.

@@ -261,7 +261,7 @@ class _View:
         return record
 
     def _stored(self, key: bytes) -> bytes | None:
-        """``get`` with a reference instead of a large value."""
+        """Return a record as it is stored, perhaps with a reference in place of its value."""
         try:
             record: bytes | None = self._get(key, verify_checksums=True)
         except (plyvel.Error, RuntimeError) as error:
@@ -539,9 +539,9 @@ class LevelDbEngine(_View):
             return self._with_value(self._reader, record, may_wait=False) or None
         return record
 
-    def prefetch(self, keys: Iterable[bytes]) -> Step:
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
-        return self._values.prefetch([record for key, record in stored if is_reference(key, record)])
+        return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         # The values come first: no batch may be open when that work begins.

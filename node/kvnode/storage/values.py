@@ -212,8 +212,8 @@ class ValueFiles:
             raise StorageCorruptError(self._directory, f"segment {number} is missing")
         return file.path
 
-    def prefetch(self, references: list[bytes]) -> Step:
-        """Return a call that reads the first of these values into the kernel's cache."""
+    def plan_prefetch(self, references: list[bytes]) -> Step:
+        """Return a call that reads these values into the kernel's cache, up to ``_PREFETCH_BYTES``."""
         extents: list[tuple[str, int, int]] = []
         room_bytes = _PREFETCH_BYTES
         for record in references:
@@ -377,7 +377,7 @@ class ValueFiles:
         has them, or somebody is copying them.
         """
         found: list[ValueFile] = []
-        # No generator expression: compiled, it would look at all files, and a large store has thousands.
+        # mypyc turns a generator expression into a list, which would stat thousands of files.
         for file in self._order:
             if len(found) == _FILES_AT_ONCE:
                 break
@@ -445,7 +445,7 @@ class ValueReader:
     def with_value(self, record: bytes, may_wait: bool) -> bytes:
         """Return a record with its value in place of the reference.
 
-        Without ``may_wait``, return no bytes unless the value is in the kernel's cache.
+        Return ``b""`` if ``may_wait`` is false and the kernel has not cached the value.
 
         Raises:
             StorageCorruptError: The value is missing or damaged.
@@ -478,7 +478,7 @@ class ValueReader:
             return bytes(buffer) if os.preadv(descriptor, [buffer], offset, _NO_WAIT) == size else b""
         except OSError as error:
             # Some file systems don't know the flag.  The read that waits will report any other error.
-            self._can_avoid_waiting = error.errno != errno.EOPNOTSUPP
+            self._can_avoid_waiting = error.errno == errno.EAGAIN
             return b""
 
     def close(self) -> None:
@@ -527,7 +527,7 @@ def _prefetch(extents: list[tuple[str, int, int]]) -> None:
     for path, start, stop in sorted(extents):
         is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < _BLOCK_BYTES
         merged.append((path, merged.pop()[1] if is_adjacent else start, stop))
-    # A file may be gone by now.  One is open at a time, because a member reserves few descriptors.
+    # A file may be gone by now.  Open one at a time, because few descriptors are spare.
     with suppress(OSError):
         for path, start, stop in merged:
             with FileIO(path) as file:

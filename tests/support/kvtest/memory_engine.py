@@ -222,7 +222,7 @@ class MemoryEngine(_View):
         """Treat some records as if the kernel never kept them, so that all tests of lists meet that case."""
         return self.get(key) if zlib.crc32(key) % 16 else None
 
-    def prefetch(self, keys: Iterable[bytes]) -> Step:
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:

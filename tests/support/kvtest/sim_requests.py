@@ -131,7 +131,8 @@ def ask_anything(world: "SimWorld") -> None:
     def ask() -> None:
         gate = Gate(cast(Any, _Port(process)))
         service = KvService(gate, cast(Any, None))
-        service._long_ranges = service._copying = service._large = cast(Any, _AtOnce(gate))
+        at_once = cast(Any, _AtOnce(gate))
+        service._long_ranges = service._slow_ranges = service._copying = service._large = at_once
         try:
             handle(service, request.payloads[0], call)
         except KvError as error:
