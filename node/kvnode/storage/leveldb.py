@@ -286,7 +286,7 @@ class _View:
         reverse: bool = False,
         include_value: bool = True,
     ) -> Iterator[tuple[bytes, bytes]]:
-        reader = ValueReader(self._values, 1)
+        reader = ValueReader(self._values, 1, spares_cache=start is None and stop is None)
         # While this exists, no value is freed that the iterator may reach.
         reading: Reading | None = self._reading or self._values.begin_reading()
         try:

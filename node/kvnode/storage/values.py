@@ -77,6 +77,8 @@ _BLOCK_BYTES: Final = 4096
 _FIRST_LOADED: Final = 1 << 60
 #: The approximate size of these files.  Not ``Final``, so that tests can have small ones.
 LOADED_FILE_BYTES = 32 << 20
+#: Only this many of them stay in the kernel's cache.  More would push out what clients need.
+_CACHED_LOADED_FILES: Final = 16
 #: How many files one call of ``free`` checks.  The values that it moves take up space twice until the next
 #: call, and the disk may be nearly full.
 _FILES_AT_ONCE: Final = 64
@@ -285,6 +287,8 @@ class ValueFiles:
                 opened.write(b"".join(values))
                 opened.flush()
                 os.fdatasync(opened.fileno())
+                if len(self._order) > _CACHED_LOADED_FILES:
+                    _drop_from_cache(opened.fileno())
         return stored
 
     def _file_to_load(self, revision: int) -> ValueFile:
@@ -431,14 +435,19 @@ class ValueReader:
     Args:
         files: The values.
         open_files: How many files to keep open.
+        spares_cache: Drop a file from the kernel's cache after reading it, unless its first value was cached.
+            Otherwise a copy of a large store would push out what clients need.
     """
 
-    __slots__ = ("_can_avoid_waiting", "_files", "_open", "_open_files")
+    __slots__ = ("_can_avoid_waiting", "_files", "_open", "_open_files", "_spares_cache", "_uncached")
 
-    def __init__(self, files: ValueFiles, open_files: int) -> None:
+    def __init__(self, files: ValueFiles, open_files: int, spares_cache: bool = False) -> None:
         self._files = files
         self._open_files = open_files
         self._can_avoid_waiting = _NO_WAIT != 0
+        self._spares_cache = spares_cache
+        #: The open files that are to be dropped from the cache.
+        self._uncached: set[int] = set()
         #: File objects and not descriptors, because Python closes them even if nobody calls ``close``.
         self._open: dict[int, FileIO] = {}
 
@@ -456,8 +465,10 @@ class ValueReader:
         try:
             if file is None:
                 if len(self._open) >= self._open_files:
-                    self._open.pop(next(iter(self._open))).close()
+                    self._close_file(next(iter(self._open)))
                 file = self._open[number] = FileIO(path)
+                if self._spares_cache and not self._read_cached(file.fileno(), size, offset):
+                    self._uncached.add(number)
             if may_wait or not self._can_avoid_waiting:
                 value = os.pread(file.fileno(), size, offset)
             elif not (value := self._read_cached(file.fileno(), size, offset)):
@@ -483,9 +494,14 @@ class ValueReader:
 
     def close(self) -> None:
         """Close the files.  They are opened again when needed."""
-        for file in self._open.values():
-            file.close()
-        self._open.clear()
+        for number in list(self._open):
+            self._close_file(number)
+
+    def _close_file(self, number: int) -> None:
+        with self._open.pop(number) as file:
+            if number in self._uncached and self._can_avoid_waiting:  # else nobody knows what was cached
+                _drop_from_cache(file.fileno())
+        self._uncached.discard(number)
 
 
 def is_reference(key: bytes, record: bytes) -> bool:
@@ -535,6 +551,11 @@ def _prefetch(extents: list[tuple[str, int, int]]) -> None:
         for path, start, stop in merged:
             with FileIO(path) as file:
                 os.pread(file.fileno(), stop - start, start)
+
+
+def _drop_from_cache(descriptor: int) -> None:
+    with suppress(OSError):  # it is only advice
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _measure(file: ValueFile) -> None:
