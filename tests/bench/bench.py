@@ -152,6 +152,7 @@ def main() -> None:
     parser.add_argument("--at", help="the numbers of keys, clients, ... to measure, separated by commas")
     parser.add_argument("--load-s", type=float, help="the duration of each load")
     parser.add_argument("--retention-s", type=int, help="how much history the steady loads keep")
+    parser.add_argument("--rate", type=int, default=0, help="the most writes per second of the steady loads")
     parser.add_argument("--objects", type=int, help="how many objects steady-objects stores")
     parser.add_argument("--only", choices=SERVERS, help="measure only this server")
     parser.add_argument("--keep", action="store_true", help="keep the earlier results of other sweeps")
@@ -170,7 +171,7 @@ def main() -> None:
         "sizes": "full" if given.full else "quick",
         "load_average_before": os.getloadavg(),
     }
-    sizes = FULL if given.full else QUICK
+    sizes = replace(FULL if given.full else QUICK, rate_per_s=given.rate)
     if given.at:
         exactly = tuple(int(x) for x in given.at.split(","))
         sizes = replace(sizes, **{SWEEPS[name].grows: exactly for name in names})

@@ -276,7 +276,7 @@ async def _steady(
     directory: Path,
     sizes: Sizes,
 ) -> AsyncGenerator[Measured, None]:
-    """Write as fast as possible. After x seconds, report on the time since the last report."""
+    """Keep writing. After x seconds, report on the time since the last report."""
     policy = f"--auto-compaction-mode=periodic --auto-compaction-retention={sizes.retention_s}s"
     with running_cluster(command, members, directory, policy) as cluster:
         await all_ready(cluster)
@@ -284,7 +284,9 @@ async def _steady(
             write = await prepare(opened, sizes)
             for from_s, until_s in zip((0, *sizes.steady_s), sizes.steady_s, strict=False):
                 cpu_s = cluster.all_cpu_s()
-                writing = asyncio.ensure_future(write(duration_s=until_s - from_s))
+                writing = asyncio.ensure_future(
+                    write(duration_s=until_s - from_s, rate_per_s=sizes.rate_per_s)
+                )
                 figures = await _peaks(cluster, opened[0], writing)
                 load = await writing
                 figures["write_max_ms"] = load.quantile_s(1.0) * 1e3

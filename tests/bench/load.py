@@ -377,11 +377,13 @@ async def closed_loop(
     total: int = 0,
     duration_s: float = 0.0,
     timeout_s: float = 600.0,
+    rate_per_s: float = 0.0,
     on_answer: Callable[[int, bytes], None] = lambda number, answer: None,
 ) -> Latencies:
     """Let each of ``clients`` send one request after the other, ``total`` in all or for ``duration_s``.
 
-    ``on_answer`` gets the number of each request and its answer.
+    ``on_answer`` gets the number of each request and its answer. With ``rate_per_s``, clients pause while
+    they are ahead of that rate.
 
     Raises:
         LoadError: a request failed or took too long.
@@ -394,6 +396,12 @@ async def closed_loop(
     begun_s = clock()
     end_s = begun_s + duration_s if duration_s else float("inf")
     limit = total or 1 << 62
+
+    paused: list[Connection] = []
+
+    def resume() -> None:
+        while paused:
+            send(paused.pop())
 
     def send(connection: Connection) -> None:
         nonlocal number, in_flight
@@ -414,8 +422,13 @@ async def closed_loop(
             result.seconds.append(now_s - sent_s)
             on_answer(own_number, answer)
             if number < limit and now_s < end_s and not done.done():
-                send(connection)
-            elif not in_flight and not done.done():
+                if not rate_per_s or (ahead_s := begun_s + number / rate_per_s - now_s) <= 0:
+                    send(connection)
+                    return
+                if not paused:
+                    done.get_loop().call_later(ahead_s, resume)
+                paused.append(connection)
+            elif not in_flight and not paused and not done.done():
                 done.set_result(None)
 
         connection.call(path, message, answered)

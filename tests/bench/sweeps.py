@@ -56,6 +56,8 @@ class Sizes:
     steady_s: tuple[int, ...] = (10, 20, 30)
     #: How much history a steady load keeps, and how often it is compacted.
     retention_s: int = 5
+    #: The most writes per second of a steady load; 0 for no limit.
+    rate_per_s: int = 0
     members: tuple[int, ...] = (1, 3, 5)
     long_work: tuple[int, ...] = (100_000,)
     long_work_objects: tuple[int, ...] = (20_000,)
