@@ -26,7 +26,13 @@ SLICE_S = 0.01
 MIN_SLICE_RECORDS = 16
 #: A compaction pauses only after it has examined this many records for each new put.  Otherwise a busy member
 #: would write faster than it deletes, and fill its disk.
-RECORDS_PER_PUT = 2
+RECORDS_PER_PUT = 1.2
+#: The same, once the next compaction has arrived before this one is done.
+LATE_RECORDS_PER_PUT = 2
+#: Until then, each put since the last pause makes the next pause longer, up to a limit.  So a busy member
+#: spreads the work over the time between two compactions, and its clients see a steady rate.
+PAUSE_PER_PUT_S = 0.0001
+BUSY_PAUSE_S = 0.02
 #: While a compaction is behind, it takes this much time of each turn of the event loop.
 CATCH_UP_S = 0.005
 
@@ -67,15 +73,22 @@ class Compaction:
         stats, config = self._stats, self._config
         stats.compaction_begun_s = time.time()
         record_pause_s = config.compaction_sleep_interval_s / config.compaction_batch_limit
+        target = self._state.applier.store.compact_revision
         await self._saved_index.save_if_outdated()
-        puts_before, examined = stats.operations.puts, 0
+        counted_puts = paused_at_puts = stats.operations.puts
+        due_records = 0.0
         turn_begun_s = time.perf_counter()
         while (records := self._delete_slice()) is not None:
-            store = self._state.applier.store
-            examined += records
+            store, puts = self._state.applier.store, stats.operations.puts
+            is_late = store.compact_revision > target
+            due_records += (puts - counted_puts) * (LATE_RECORDS_PER_PUT if is_late else RECORDS_PER_PUT)
+            due_records -= records
+            counted_puts = puts
             took_s = time.perf_counter() - turn_begun_s
-            if store.holds or examined >= RECORDS_PER_PUT * (stats.operations.puts - puts_before):
-                await asyncio.sleep(max(self._slice_records * record_pause_s, took_s))
+            if store.holds or due_records <= 0:
+                busy_s = 0.0 if is_late else min((puts - paused_at_puts) * PAUSE_PER_PUT_S, BUSY_PAUSE_S)
+                paused_at_puts = puts
+                await asyncio.sleep(max(self._slice_records * record_pause_s, took_s) + busy_s)
             elif store.is_paused or took_s >= CATCH_UP_S:
                 await asyncio.sleep(0)
             else:
