@@ -82,10 +82,10 @@ class LogCompaction:
             return
         self._log.create_snapshot(index, conf_state)
         keep_from = self._keep_from(index)
-        while keep_from > (slice_end := self._log.first_index() + SLICE_ENTRIES):
-            self._log.compact(slice_end)
-            await asyncio.sleep(SLICE_PAUSE_S)
         if keep_from > self._log.first_index():
+            for slice_end in range(self._log.first_index() + SLICE_ENTRIES, keep_from, SLICE_ENTRIES):
+                self._log.compact(slice_end)
+                await asyncio.sleep(SLICE_PAUSE_S)
             self._log.compact(keep_from)
             log.info("compacted the log up to index %d", keep_from)
         # A job of its own: the log must not grow meanwhile.
