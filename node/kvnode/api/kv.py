@@ -62,9 +62,9 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
-        #: For ranges that looked short, but were larger or had to wait for the disk.  In the same queue, they
-        #: would wait until a huge range is done.
-        self._slow_ranges = LongRanges(gate)
+        #: For ranges that looked short, but were larger or had to wait for the disk.  They have their own
+        #: queue, so that they don't wait behind a huge range.
+        self._misjudged_ranges = LongRanges(gate)
         self._copying = CopyingWrites(gate.member.config.request_timeout_s)
         self._large = LargeResponses()
         self._max_txn_ops = gate.member.config.max_txn_ops
@@ -103,7 +103,7 @@ class KvService:
             try:
                 answer = encode_range(store, request, LONG_BYTES)
             except LongResponseError:
-                self._slow_ranges.begin(call, request, check)
+                self._misjudged_ranges.begin(call, request, check)
                 return None
             return self._gate.encoded_header(store.current_revision) + answer
 

@@ -150,7 +150,7 @@ def _begun(store: Store, request: RangeRequest | TxnRequest) -> LongRange | Long
 
 
 def _step(store: Store, reader: LongRange | LongTxn) -> bool:
-    """Read a slice.  Compactions that wait for the reader are hidden from it, but from nobody else."""
+    """Read a slice.  A reader with a hold sees the compact revision at its start, not the current one."""
     if reader not in store.holds:
         return reader.step(store)
     compact_revision, store.compact_revision = store.compact_revision, store.holds[reader]

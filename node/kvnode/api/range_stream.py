@@ -103,7 +103,7 @@ class RangeStreams:
         """Return one piece: its pairs, their number, and where the next piece begins."""
         parts: list[bytes] = []
         size, keys, blocking_reads = 0, min(wanted, SLICE_KEYS), 0
-        # ``wanted`` follows from the pairs so far, and these may be a thousand times larger.
+        # ``wanted`` is estimated from earlier pairs.  The next ones may be far larger, so limit the bytes.
         room_bytes = 2 * self._member.config.max_request_bytes
         while size < wanted and room_bytes > 0:
             # All streams together read for only a few milliseconds in each turn.

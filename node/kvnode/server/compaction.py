@@ -27,10 +27,10 @@ MIN_SLICE_RECORDS = 16
 #: A compaction pauses only after it has examined this many records for each new put.  Otherwise a busy member
 #: would write faster than it deletes, and fill its disk.
 RECORDS_PER_PUT = 1.2
-#: The same, once the next compaction has arrived before this one is done.
+#: Replaces RECORDS_PER_PUT when the next compaction is already waiting.
 LATE_RECORDS_PER_PUT = 2
-#: Until then, each put since the last pause makes the next pause longer, up to a limit.  So a busy member
-#: spreads the work over the time between two compactions, and its clients see a steady rate.
+#: While no other compaction is waiting, each put lengthens the next pause by this much, up to BUSY_PAUSE_S.
+#: So a busy member spreads the work over the time between two compactions, and clients see a steady rate.
 PAUSE_PER_PUT_S = 0.0001
 BUSY_PAUSE_S = 0.02
 #: While a compaction is behind, it takes this much time of each turn of the event loop.
@@ -94,7 +94,7 @@ class Compaction:
             else:
                 continue
             turn_begun_s = time.perf_counter()
-        # For the next start, if another compaction has begun meanwhile.
+        # A newer compaction may have made the saved index unusable, and a restart would then be slow.
         await self._saved_index.save_if_outdated()
         self._jobs.start("freeing space", self._state.free_space)
         stats.compaction_ms.observe((time.time() - stats.compaction_begun_s) * 1000)

@@ -184,7 +184,7 @@ class NodeConfig:
     )
     max_learners: int = flag("1", "Maximum number of learners in the cluster.", at_least="1")
     compaction_batch_limit: int = flag(
-        "500", "Number of records that a compaction processes before it pauses.", at_least="1"
+        "500", "Most records that a compaction processes before it pauses.", at_least="1"
     )
     """The default takes about a millisecond."""
     compaction_sleep_interval_s: float = flag(

@@ -16,8 +16,8 @@ __all__ = ["LogCompaction"]
 
 #: Whatever ``--snapshot-count`` is, the log is compacted after so many bytes of entries, and to this size.
 LOG_BYTES = 32 * 2**20
-#: Entries that a slower member needs may take more: as much as the state, which it would get instead, but not
-#: more than the free space divided by this.
+#: For a slow member, the log may grow to the size of the state; beyond that, a snapshot is cheaper.  It never
+#: takes more than the free space divided by this.
 FREE_SPACE_PART = 4
 #: If the state is larger than this, the log also keeps up to this many bytes for a member that is away.
 #: Otherwise each restart in a busy cluster would cost a copy of the state.  A start reads the whole log,
@@ -58,7 +58,7 @@ class LogCompaction:
         #: (index, bytes applied up to it since the start), about one per MiB.
         self._marks: deque[tuple[Index, int]] = deque()
         self._applied_bytes = 0
-        #: Up to where the last compaction has looked.
+        #: The applied index and the applied bytes when the last compaction began.
         self._compacted_index: Index = 0
         self._compacted_bytes = 0
 
@@ -88,7 +88,7 @@ class LogCompaction:
                 await asyncio.sleep(SLICE_PAUSE_S)
             self._log.compact(keep_from)
             log.info("compacted the log up to index %d", keep_from)
-        # A job of its own: the log must not grow meanwhile.
+        # Freeing space can take long.  It runs separately, so that it doesn't delay the next compaction.
         self._jobs.start("freeing space", self._state.free_space)
 
     def _keep_from(self, index: Index) -> Index:

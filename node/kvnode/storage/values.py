@@ -77,7 +77,7 @@ _BLOCK_BYTES: Final = 4096
 _FIRST_LOADED: Final = 1 << 60
 #: The approximate size of these files.  Not ``Final``, so that tests can have small ones.
 LOADED_FILE_BYTES = 32 << 20
-#: Only this many of them stay in the kernel's cache.  More would push out what clients need.
+#: Only this many files of a snapshot stay in the kernel's cache.  More would evict data that clients read.
 _CACHED_LOADED_FILES: Final = 16
 #: How many files one call of ``free`` checks.  The values that it moves take up space twice until the next
 #: call, and the disk may be nearly full.
@@ -499,7 +499,8 @@ class ValueReader:
 
     def _close_file(self, number: int) -> None:
         with self._open.pop(number) as file:
-            if number in self._uncached and self._can_avoid_waiting:  # else nobody knows what was cached
+            # Without RWF_NOWAIT, the reader can't tell whether the file was cached.
+            if number in self._uncached and self._can_avoid_waiting:
                 _drop_from_cache(file.fileno())
         self._uncached.discard(number)
 
@@ -570,7 +571,7 @@ def _free_unused(
     references: Callable[[], Iterable[tuple[bytes, bytes]]],
     found: list[tuple[bytes, int, int]],
 ) -> None:
-    """Free the blocks of a file without values.  Add the key, offset and size of each value to ``found``."""
+    """Free the blocks that hold no live value.  Add the key, offset and size of each value to ``found``."""
     for key, record in references():
         _, number, offset, size, _, _ = _REFERENCE.unpack_from(record)
         if number == file.number:

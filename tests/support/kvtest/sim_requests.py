@@ -132,7 +132,7 @@ def ask_anything(world: "SimWorld") -> None:
         gate = Gate(cast(Any, _Port(process)))
         service = KvService(gate, cast(Any, None))
         at_once = cast(Any, _AtOnce(gate))
-        service._long_ranges = service._slow_ranges = service._copying = service._large = at_once
+        service._long_ranges = service._misjudged_ranges = service._copying = service._large = at_once
         try:
             handle(service, request.payloads[0], call)
         except KvError as error:
