@@ -3,15 +3,17 @@
 This module is below all layers, because the state machine makes the steps and the member runs them.
 """
 
-from collections.abc import Callable, Collection, Generator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from heapq import merge
 from itertools import islice
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
-__all__ = ["ITEMS_PER_STEP", "Step", "Steps", "finish", "sort_in_steps"]
+__all__ = ["ITEMS_PER_STEP", "STEP_KEY_BYTES", "Step", "Steps", "finish", "slices_of", "sort_in_steps"]
 
 #: How many items to sort in one step.  Not ``Final``, so that tests can make the steps shorter.
 ITEMS_PER_STEP = 5000
+#: A step also ends once its keys have this many bytes, because a single key may be as large as a request.
+STEP_KEY_BYTES: Final = 2**20
 
 ResultT = TypeVar("ResultT")
 
@@ -30,6 +32,20 @@ def finish(steps: Steps[ResultT]) -> ResultT:
             return result
         if step is not None:
             step()
+
+
+def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
+    """Yield the keys for one step after another, at most ``limit`` at a time."""
+    some: list[bytes] = []
+    size_bytes = 0
+    for key in keys:
+        if len(some) == limit or size_bytes >= STEP_KEY_BYTES:
+            yield some
+            some, size_bytes = [], 0
+        some.append(key)
+        size_bytes += len(key)
+    if some:
+        yield some
 
 
 def sort_in_steps(items: Collection[Any]) -> Steps[list[Any]]:

@@ -16,6 +16,7 @@ from kvtest.state_machine import AsUser, Request, StateMachine
 KEYS = 20
 EACH = [b"k%02d" % number for number in range(KEYS)]
 EVERYTHING = rpc.RangeRequest(key=b"\0", range_end=b"\0")
+ONLY_KEYS = rpc.RangeRequest(key=b"\0", range_end=b"\0", keys_only=True, sort_target="MOD")
 DELETE_ALL = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0", prev_kv=True)
 ALL_ARE_NEW = rpc.Compare(
     key=b"\0", range_end=b"\0", target=rpc.Compare.VERSION, result=rpc.Compare.EQUAL, version=1
@@ -141,6 +142,26 @@ def test_a_command_that_reads_values_reads_few_in_a_step(request_: Request) -> N
     for number in range(200):
         machine.put(b"%d" % number, b"v")
     assert len(list(machine.applier.steps([machine.entry(request_)]))) >= 5
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        pytest.param(rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0"), id="a deletion"),
+        pytest.param(rpc.TxnRequest(compare=[ALL_ARE_NEW]), id="a comparison"),
+        pytest.param(rpc.LeaseRevokeRequest(ID=7), id="the end of a lease"),
+        pytest.param(rpc.TxnRequest(success=[{"request_range": ONLY_KEYS}]), id="a range"),
+    ],
+)
+@pytest.mark.parametrize("start", ["none", "from records", "from a saved index"])
+def test_a_step_handles_few_long_keys(request_: Request, start: str) -> None:
+    machine = StateMachine()
+    machine.do(rpc.LeaseGrantRequest(ID=7, TTL=60))
+    for key in EACH:
+        machine.put(key.ljust(steps.STEP_KEY_BYTES // 2), lease=7)
+    if start != "none":
+        machine.reopen(list(machine.applier.store.copy_index()[1]) if "saved" in start else ())
+    assert len(list(machine.applier.steps([machine.entry(request_)]))) >= KEYS // 2 - 1
 
 
 def test_keys_are_sorted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:

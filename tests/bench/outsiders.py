@@ -24,7 +24,7 @@ import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import hpack
 from kvclient import Client
@@ -282,10 +282,14 @@ LEASE: Final = 4711
 LARGE: Final = pb.RangeRequest(key=b"large/", range_end=b"large0")
 
 
-def fill(port: int) -> None:
-    """Write 100 MiB of large values and 50,000 keys with a lease, and write and delete 50,000 others."""
+def grant_lease(port: int) -> None:
     lease = json.dumps({"ID": LEASE, "TTL": 36_000}).encode()
     urllib.request.urlopen(f"http://127.0.0.1:{port}/v3/lease/grant", lease, timeout=PATIENCE_S).close()
+
+
+def fill(port: int) -> None:
+    """Write 100 MiB of large values and 50,000 keys with a lease, and write and delete 50,000 others."""
+    grant_lease(port)
     with Client(f"127.0.0.1:{port}", timeout_s=PATIENCE_S) as kv:
         for number in range(100):
             kv.put(f"large/{number:02}", os.urandom(MIB))
@@ -363,6 +367,31 @@ def watched_deletion(port: int) -> list[socket.socket]:
     )
 
 
+def many_large_answers(port: int) -> list[socket.socket]:
+    """200 transactions at once that each write and return 1 MiB"""
+    client = Http2(port)
+    request = pb.TxnRequest(
+        success=[{"request_put": {"key": b"now"}}, {"request_range": {"key": b"large/00"}}]
+    )
+    for _ in range(200):
+        client.call(TXN, message(request.SerializeToString()))
+    return [client.socket]
+
+
+def many_previous_values(port: int) -> list[socket.socket]:
+    """100 puts at once that each return the previous 1 MiB"""
+    client = Http2(port)
+    for number in range(100):
+        client.call(PUT, message(pb.PutRequest(key=b"large/%02d" % number, prev_kv=True).SerializeToString()))
+    return [client.socket]
+
+
+def copies(port: int) -> list[socket.socket]:
+    """a transaction that copies 100 MiB with ignore_value"""
+    puts = [{"request_put": {"key": b"large/%02d" % number, "ignore_value": True}} for number in range(100)]
+    return Http2(port).call(TXN, message(pb.TxnRequest(success=puts).SerializeToString()))
+
+
 OF_MUCH_DATA: Final = [
     large_answer,
     large_answer_in_transaction,
@@ -374,6 +403,75 @@ OF_MUCH_DATA: Final = [
     late_watch_with_pairs,
     large_answer_after_put,
     watched_deletion,
+    many_large_answers,
+    copies,
+    many_previous_values,
+]
+
+
+# Requests to a member with long keys, see ``fill_long_keys``.
+
+LONG: Final[dict[str, Any]] = {"key": b"long/", "range_end": b"long0"}
+
+
+def fill_long_keys(port: int) -> None:
+    """Write 100 keys of 1 MiB each, and as many with a lease."""
+    with Client(f"127.0.0.1:{port}", timeout_s=PATIENCE_S) as kv:
+        grant_lease(port)
+        for name, lease_id in (("long", 0), ("held", LEASE)):
+            for number in range(100):
+                kv.put(f"{name}/{number:02}{os.urandom(MIB // 2).hex()}", "", lease_id=lease_id)
+
+
+def long_keys(port: int) -> list[socket.socket]:
+    """a range of 100 keys of 1 MiB each"""
+    return Http2(port).call(RANGE, message(pb.RangeRequest(keys_only=True, **LONG).SerializeToString()))
+
+
+def long_keys_sorted(port: int) -> list[socket.socket]:
+    """the newest of these keys"""
+    request = pb.RangeRequest(limit=1, sort_target="MOD", sort_order="DESCEND", **LONG)
+    return Http2(port).call(RANGE, message(request.SerializeToString()))
+
+
+def long_keys_compared(port: int) -> list[socket.socket]:
+    """a transaction that compares these keys"""
+    compare = pb.Compare(target="VERSION", version=1, **LONG)
+    request = pb.TxnRequest(compare=[compare], success=[{"request_put": {"key": b"now"}}])
+    return Http2(port).call(TXN, message(request.SerializeToString()))
+
+
+def long_keys_deleted(port: int) -> list[socket.socket]:
+    """the deletion of these keys"""
+    request = pb.DeleteRangeRequest(**LONG)
+    return Http2(port).call("/etcdserverpb.KV/DeleteRange", message(request.SerializeToString()))
+
+
+def long_keys_of_lease(port: int) -> list[socket.socket]:
+    """the keys of a lease with 100 such keys"""
+    return keys_of_lease(port)
+
+
+def long_keys_revoked(port: int) -> list[socket.socket]:
+    """the end of that lease, while a client watches its keys"""
+    return watched_deletion(port)
+
+
+def long_keys_compacted(port: int) -> list[socket.socket]:
+    """the compaction of all these changes"""
+    with Client(f"127.0.0.1:{port}") as kv:
+        request = pb.CompactionRequest(revision=kv.put("now", ""), physical=True)
+    return Http2(port).call("/etcdserverpb.KV/Compact", message(request.SerializeToString()))
+
+
+OF_LONG_KEYS: Final = [
+    long_keys,
+    long_keys_sorted,
+    long_keys_compared,
+    long_keys_deleted,
+    long_keys_of_lease,
+    long_keys_revoked,
+    long_keys_compacted,
 ]
 
 
@@ -418,7 +516,7 @@ def read_until_idle(member: MemberProcess, clients: list[socket.socket]) -> None
                     data = b""
                 if not data:
                     poll.unregister(number)
-        if busy_s(member, waits=True) - before_s < 0.1:
+        if busy_s(member, waits=True) - before_s < 0.2:  # the probe alone can cause half of that
             return
 
 
@@ -460,7 +558,11 @@ def main() -> None:
         "| request | event loop busy | longest wait | CPU |\n|---|---|---|---|",
         flush=True,
     )
-    for attacks, prepare in ((ATTACKS, enable_auth if arguments.auth else None), (OF_MUCH_DATA, fill)):
+    for attacks, prepare in (
+        (ATTACKS, enable_auth if arguments.auth else None),
+        (OF_MUCH_DATA, fill),
+        (OF_LONG_KEYS, fill_long_keys),
+    ):
         chosen = [attack for attack in attacks if re.search(arguments.only, attack.__name__)]
         if not chosen:
             continue

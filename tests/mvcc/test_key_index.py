@@ -9,9 +9,11 @@ from kvnode.mvcc import key_blocks, key_index
 from kvnode.mvcc.key_index import KeyIndex
 from kvnode.mvcc.revision import pack
 
+#: Too long for a flip.
+LONG = b"d" * (key_index.LONG_KEY_BYTES + 1)
 #: One change per revision: a key, and whether it is a put.
 HISTORIES = st.lists(
-    st.tuples(st.sampled_from([b"a", b"b", b"c", b"d"]), st.sampled_from([True, True, False])), max_size=40
+    st.tuples(st.sampled_from([b"a", b"b", b"c", LONG]), st.sampled_from([True, True, False])), max_size=40
 )
 RANGES = st.tuples(st.sampled_from([b"\0", b"a", b"b", b"bb"]), st.sampled_from([None, b"b", b"c", b"z"]))
 
@@ -72,6 +74,20 @@ def test_counts_are_exact_even_for_revisions_without_a_stored_count(history, bou
             assert index.count_at(*bounds, revision) == len(_inside(live, *bounds))
 
 
+def test_long_keys_take_no_memory_once_they_are_deleted_and_compacted():
+    index = KeyIndex()
+    tracemalloc.start()
+    try:
+        for revision in range(2, 202, 2):
+            key = b"%100000d" % revision
+            index.put(key, revision, pack(revision, 0))
+            index.delete(key, revision + 1, pack(revision + 1, 0, True))
+            index.prune(key, revision + 2)
+        assert tracemalloc.get_traced_memory()[0] < 1_000_000
+    finally:
+        tracemalloc.stop()
+
+
 @pytest.mark.parametrize("dropped", [10, 99_999], ids=["few", "all-but-one"])
 def test_pruning_makes_no_object_for_each_version(dropped):
     """Objects for millions of versions of one key would stop the event loop for seconds."""
@@ -92,7 +108,7 @@ def test_pruning_does_not_change_later_revisions(history, first, second):
     current = max(states)
     retained = {packed for _, packed in changes.values()}
     for compact_revision in sorted({min(first, current), min(second, current)}):
-        for key in (b"a", b"b", b"c", b"d"):
+        for key in (b"a", b"b", b"c", LONG):
             retained -= set(index.prune(key, compact_revision))
         for revision in range(compact_revision, current + 1):
             expected = sorted(states[revision].items())
@@ -120,7 +136,7 @@ def test_an_index_can_be_rebuilt_from_the_records(history):
             facts[key] = (create, version + 1)
             rebuilt.restore(key, packed, create, version + 1)
     rebuilt.restored((), max(states))
-    for key in (b"a", b"b", b"c", b"d"):
+    for key in (b"a", b"b", b"c", LONG):
         assert rebuilt.facts(key) == index.facts(key)
         for revision in states:
             assert rebuilt.at(key, revision) == index.at(key, revision)
@@ -137,8 +153,8 @@ def test_the_version_of_a_key_counts_puts_since_its_last_deletion(history):
         else:
             _, create, version = expected.get(key, (0, revision, 0))
             expected[key] = (packed, create, version + 1)
-    assert {key: index.facts(key) for key in (b"a", b"b", b"c", b"d")} == {
-        key: expected.get(key, (0, 0, 0)) for key in (b"a", b"b", b"c", b"d")
+    assert {key: index.facts(key) for key in (b"a", b"b", b"c", LONG)} == {
+        key: expected.get(key, (0, 0, 0)) for key in (b"a", b"b", b"c", LONG)
     }
 
 

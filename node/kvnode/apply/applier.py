@@ -112,6 +112,7 @@ from kvnode.storage.seal import read_seal
 from kvnode.storage.snapshots import SnapshotHeader
 
 __all__ = [
+    "STEP_S",
     "AppliedBatch",
     "AppliedPosition",
     "Applier",
@@ -123,8 +124,9 @@ __all__ = [
 ]
 
 ApplyResult: TypeAlias = Message | KvError
-#: A batch with more operations is written in another thread: 50,000 take 40 ms.
+#: A batch with more operations or bytes is written in another thread: 50,000 operations take 40 ms.
 LARGE_BATCH: Final = 10_000
+LARGE_BATCH_BYTES: Final = 8 * 2**20
 #: Commands are applied in steps of this many seconds, though the first one may take longer.  That is far more
 #: than a batch of small writes takes, so only a member that is behind pauses for them.
 STEP_S: Final = 0.02
@@ -368,7 +370,7 @@ class Applier:
             if index % CHECKPOINT_ENTRIES == 0:
                 store.checkpoint(index)
         changes = store.complete(index, term)
-        if len(batch) > LARGE_BATCH:
+        if len(batch) > LARGE_BATCH or store.batch_bytes > LARGE_BATCH_BYTES:
             yield from self._pause(partial(self.engine.write, batch, sync=sync))
         else:
             self.engine.write(batch, sync=sync)

@@ -36,7 +36,7 @@ SLICE_PAIRS: Final = 1000
 SLICE_BYTES: Final = 512 * 1024
 #: To sort by value, the values of this many keys are read at a time.
 FEW_KEYS: Final = 8
-#: Memory for each pair that is to be sorted, besides its value.
+#: Memory for each pair that is to be sorted, besides its key and value.
 ROW_BYTES: Final = 128
 
 
@@ -60,7 +60,7 @@ def is_long(store: Store, request: RangeRequest) -> bool:
         pairs = index.count(start, stop)
     else:
         pairs = index.key_count(start, stop)
-    if pairs > (FEW_KEYS if request.sort_target == RangeRequest.VALUE else LONG_PAIRS):
+    if pairs > (FEW_KEYS if request.sort_target == RangeRequest.VALUE or index.has_long_keys else LONG_PAIRS):
         return True
     return not request.keys_only and pairs * store.mean_record_bytes > LONG_BYTES
 
@@ -203,7 +203,7 @@ class LongRange:
                 self._is_walking = self._count is None and self._is_walking
         rows = sorted_rows(store, self._request, versions)
         self._runs.append(rows)
-        self.held_bytes += len(rows) * ROW_BYTES
+        self.held_bytes += sum(ROW_BYTES + len(key) for _, key, _ in rows)
         if self._request.sort_target == RangeRequest.VALUE:
             self.held_bytes += sum(len(value) for value, _, _ in rows if isinstance(value, bytes))
         if not self._is_walking:

@@ -9,7 +9,6 @@ Comparisons of many keys, long ranges and long deletions run in steps.
 
 import sys
 from collections.abc import Callable
-from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
 from kvnode.apply.errors import TooManyOpsError
@@ -281,8 +280,7 @@ def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
     while stop is None or start < stop:
         past = store.past_revision(revision)
         if past is None:
-            versions = list(islice(index.versions(start, stop), step_keys))
-            last = versions[-1][0] if len(versions) == step_keys else None
+            versions, last = index.slice(start, stop, step_keys)
         else:
             versions, last = index.slice_at(start, stop, past, step_keys)
         for key, packed in versions:

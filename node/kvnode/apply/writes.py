@@ -5,7 +5,6 @@ records always agree on a key's lease.
 """
 
 from collections.abc import Iterable, Sequence
-from itertools import islice
 from typing import Final
 
 from kvnode.apply.errors import KeyNotFoundError
@@ -16,7 +15,7 @@ from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse
 from kvnode.status import KvError
-from kvnode.steps import Steps
+from kvnode.steps import Steps, slices_of
 
 __all__ = ["STEP_VALUES", "KeyWriter"]
 
@@ -93,8 +92,10 @@ class KeyWriter:
         deleted = 0
         step_keys = STEP_VALUES if response is not None and request.prev_kv else STEP_KEYS
         while not range_end or stop is None or start < stop:
+            last: bytes | None = None
             if range_end:
-                keys = list(islice(index.keys(start, stop), step_keys))
+                versions, last = index.slice(start, stop, step_keys)
+                keys = [key for key, _ in versions]
             else:
                 keys = [start] if index.latest(start) else []
             if response is not None and request.prev_kv:
@@ -102,7 +103,7 @@ class KeyWriter:
                     response.prev_kvs.append(parse_record(store.scanned_record(index.latest(key))))
             self._delete(keys)
             deleted += len(keys)
-            if len(keys) < step_keys:
+            if last is None:
                 break
             yield None
         store.operations.deletes += 1
@@ -112,10 +113,10 @@ class KeyWriter:
 
     def delete(self, keys: Sequence[bytes]) -> Steps[None]:
         """Delete existing keys, in the given order and in steps."""
-        for start in range(0, len(keys), STEP_KEYS):
-            if start:
+        for step, some in enumerate(slices_of(keys, STEP_KEYS)):
+            if step:
                 yield None
-            self._delete(keys[start : start + STEP_KEYS])
+            self._delete(some)
 
     def _delete(self, keys: Iterable[bytes]) -> None:
         store = self._store

@@ -21,7 +21,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
 from heapq import merge
-from itertools import islice, repeat
+from itertools import repeat
 from operator import itemgetter
 from typing import Final, TypeAlias
 
@@ -30,6 +30,7 @@ from sortedcontainers import SortedList
 from kvnode.mvcc.index_copy import KeysPiece
 from kvnode.mvcc.key_blocks import Facts, KeyBlocks, items_of
 from kvnode.mvcc.revision import MAIN_SHIFT, NO_REVISION
+from kvnode.steps import STEP_KEY_BYTES
 
 __all__ = ["FLIPS_KEPT", "Flip", "KeyIndex"]
 
@@ -37,6 +38,9 @@ History: TypeAlias = MutableSequence[int]
 
 #: A key that appeared or disappeared: (main revision, key, +1 or -1).
 Flip: TypeAlias = tuple[int, bytes, int]
+
+#: Some (key, version) of a range, and the last key that was checked, or None at the end of the range.
+Slice: TypeAlias = tuple[list[tuple[bytes, int]], bytes | None]
 
 #: Where a history's revisions begin.
 _FIRST: Final = 2
@@ -48,6 +52,8 @@ _HAS_HISTORY: Final[Facts] = (0, 0, 0)
 #: How many flips are kept, to count the keys at recent revisions without walking the range.  A client that
 #: lists keys in pages at a fixed revision needs the count on each page.
 FLIPS_KEPT: Final = 16_384
+#: Longer keys get no flips.  Flips outlive their keys, so they could hold gigabytes that no quota counts.
+LONG_KEY_BYTES: Final = 1024
 
 
 class KeyIndex:
@@ -57,7 +63,15 @@ class KeyIndex:
     in ``Facts`` and histories, ``version`` is the number of puts since the key was created.
     """
 
-    __slots__ = ("_dead", "_flips", "_flips_complete_since", "_histories", "_live", "_restoring")
+    __slots__ = (
+        "_dead",
+        "_flips",
+        "_flips_complete_since",
+        "_histories",
+        "_live",
+        "_restoring",
+        "has_long_keys",
+    )
 
     def __init__(self) -> None:
         self._live = KeyBlocks()
@@ -69,6 +83,8 @@ class KeyIndex:
         self._flips_complete_since = 0
         #: Only used until ``restored``: the history of each key, or its only version.
         self._restoring: dict[bytes, int | History] = {}
+        #: Whether there have been keys so long that even a few hundred must be read in steps.
+        self.has_long_keys = False
 
     def __len__(self) -> int:
         """The number of live keys."""
@@ -85,7 +101,7 @@ class KeyIndex:
             if previous:
                 self._histories[key] = _history([version, create_revision, previous, packed])
                 return create_revision, version, previous
-            self._flips.append((main, key, 1))
+            self._flip(main, key, 1)
             return main, 1, NO_REVISION
         previous = entry[-1]
         if previous & 1:
@@ -94,7 +110,7 @@ class KeyIndex:
             self._append(key, entry, packed)
             self._dead.remove(key)
             self._live.add(key, _HAS_HISTORY)
-            self._flips.append((main, key, 1))
+            self._flip(main, key, 1)
             return main, 1, NO_REVISION
         version = entry[0] + 1
         entry[0] = version
@@ -115,7 +131,7 @@ class KeyIndex:
             self._append(key, entry, packed)
         self._live.remove(key)
         self._dead.add(key)
-        self._flips.append((main, key, -1))
+        self._flip(main, key, -1)
         return previous
 
     # Reads at the current revision.
@@ -148,6 +164,10 @@ class KeyIndex:
             entry = histories.get(key)
             yield key, packed if entry is None else entry[-1]
 
+    def slice(self, start: bytes, stop: bytes | None, limit: int) -> Slice:
+        """Return the first live keys of the range, like ``slice_at``."""
+        return _take(self.versions(start, stop), limit)
+
     def count(self, start: bytes, stop: bytes | None) -> int:
         """Return the number of live keys in the range, without walking it."""
         end = len(self._live) if stop is None else self._live.count_before(stop)
@@ -167,14 +187,10 @@ class KeyIndex:
 
     def slice_at(
         self, start: bytes, stop: bytes | None, revision: int, limit: int, *, reverse: bool = False
-    ) -> tuple[list[tuple[bytes, int]], bytes | None]:
-        """Check the first ``limit`` keys of the range, whether they were live at ``revision`` or not.
-
-        Returns (key, version) of those that were, and the last key checked, or None at the end of the range.
-        """
-        items = list(islice(self._items(start, stop, reverse), limit))
-        versions = [(key, version) for key, packed in items if (version := self._at(key, packed, revision))]
-        return versions, items[-1][0] if len(items) == limit else None
+    ) -> Slice:
+        """Check the first ``limit`` keys, or fewer long ones.  Return those live at ``revision``."""
+        items, last = _take(self._items(start, stop, reverse), limit)
+        return [(key, found) for key, packed in items if (found := self._at(key, packed, revision))], last
 
     def versions_at(
         self, start: bytes, stop: bytes | None, revision: int, *, reverse: bool = False
@@ -280,7 +296,7 @@ class KeyIndex:
         """Copy the first keys from ``start`` on, as of ``revision``; see ``index_copy``.
 
         Returns the copy, and where to continue, or None at the end.  It stops after about ``limit`` keys, or
-        sooner if they have many versions.
+        sooner if they are long or have many versions.
         """
         bound = (revision + 1) << MAIN_SHIFT
         histories = self._histories
@@ -290,7 +306,7 @@ class KeyIndex:
         stop: bytes | None = None
         size = 0
         for key in self._dead.irange(start):
-            size += len(histories[key])
+            size += len(histories[key]) + len(key) // 256
             if dead and size > 4 * limit:
                 stop = key
                 break
@@ -302,7 +318,7 @@ class KeyIndex:
                 stop = items[0][0]
                 break
             blocks.append(block)
-            seen += len(items)
+            seen += max(len(items), len(block) // LONG_KEY_BYTES)
             for key, packed in items:
                 entry = histories.get(key)
                 if entry is not None or packed >= bound:
@@ -324,6 +340,7 @@ class KeyIndex:
         """Add keys that ``copy`` has returned.  Call ``restored`` after the last records."""
         for block in piece.blocks:
             self._live.append(block)
+            self.has_long_keys |= len(block) > block[0] * LONG_KEY_BYTES
         at = 0
         for key, count in zip(piece.keys, piece.counts, strict=True):
             if count:
@@ -380,14 +397,16 @@ class KeyIndex:
         else:
             live.extend(self._restored())
         self._flips.clear()
-        self._flips.extend(flips)
         self._flips_complete_since = flips_complete_since
+        for main, key, step in flips:
+            self._flip(main, key, step)
 
     def _restored(self) -> Iterator[tuple[bytes, Facts]]:
         """Yield the restored keys that are live, in order.  Also stores histories and deleted keys."""
         entries = self._restoring
         for key in sorted(entries):
             entry = entries[key]
+            self.has_long_keys |= len(key) > LONG_KEY_BYTES
             if isinstance(entry, int):
                 facts = entry, entry >> MAIN_SHIFT, 1
                 if KeyBlocks.can_hold(facts):
@@ -403,6 +422,13 @@ class KeyIndex:
             else:
                 yield key, facts
         self._restoring = {}
+
+    def _flip(self, main: int, key: bytes, step: int) -> None:
+        if len(key) <= LONG_KEY_BYTES:
+            self._flips.append((main, key, step))
+        else:
+            self.has_long_keys = True
+            self._flips_complete_since = max(self._flips_complete_since, main)
 
     def _add(self, key: bytes, facts: Facts) -> Facts:
         """Add a key with one version, unless it is live.  Returns the facts that were known."""
@@ -438,6 +464,17 @@ class KeyIndex:
             entry.append(packed)
         except OverflowError:
             self._histories[key] = [*entry, packed]
+
+
+def _take(items: Iterable[tuple[bytes, int]], limit: int) -> Slice:
+    taken: list[tuple[bytes, int]] = []
+    size_bytes = 0
+    for item in items:
+        taken.append(item)
+        size_bytes += len(item[0])
+        if len(taken) == limit or size_bytes >= STEP_KEY_BYTES:
+            return taken, item[0]
+    return taken, None
 
 
 def _history(numbers: Sequence[int]) -> History:

@@ -19,7 +19,7 @@ __all__ = ["Checkpoint", "RollingHash"]
 #: CHECKPOINTS_KEPT of them are kept.
 CHECKPOINT_ENTRIES: Final = 64
 CHECKPOINTS_KEPT: Final = 1024
-#: If the first record has this size, records are hashed one by one, as the calls cost less than joining them.
+#: Records of this mean size are hashed one by one, because the calls cost less than joining them.
 _LONG_BYTES: Final = 4096
 
 
@@ -54,7 +54,7 @@ class RollingHash:
         if len(committed) > self._hashed_count:
             fresh = committed[self._hashed_count :] if self._hashed_count else committed
             records = [change.record for _, changes in fresh for change in changes]
-            if len(records) == 1 or len(records[0]) >= _LONG_BYTES:
+            if len(records) == 1 or sum(map(len, records)) >= _LONG_BYTES * len(records):
                 for record in records:
                     self.value = google_crc32c.extend(self.value, record)
             else:

@@ -68,8 +68,8 @@ NEVER_COMPACTED: Final = -1
 #: they are often read again soon, for watch events with the previous pair or for read-modify-write.
 CACHE_GENERATION_BYTES: Final = 8 * 2**20
 
-#: Save the index when the new records exceed both this size and that of the last copy.  A start reads this
-#: much in about a second.
+#: Save the index when the records since the last save are larger than both this limit and the saved index.
+#: A start reads this much in about a second.
 UNSAVED_BYTES: Final = 256 * 2**20
 
 #: Reading a record at a start takes as long as reading this many bytes.
@@ -139,6 +139,7 @@ class Store:
         self._changes: list[Change] = []
         # The open batch.
         self._is_open = False
+        self._unsaved_before_bytes = 0
         #: Whether the open batch waits for its next step, and the revisions at which it goes on.
         self.is_paused = False
         self._resumed = (self.current_revision, self.compact_revision)
@@ -247,6 +248,7 @@ class Store:
     def begin(self, batch: WriteBatch) -> None:
         """Open a batch.  Changes are written to ``batch``."""
         self._is_open = True
+        self._unsaved_before_bytes = self._unsaved_bytes
         self._written_compact_revision = self.compact_revision
         self._put_record = batch.put
         self._put_value = batch.put_value
@@ -309,6 +311,11 @@ class Store:
     def has_changes(self) -> bool:
         """Whether the open transaction has any changes."""
         return self._sub > 0
+
+    @property
+    def batch_bytes(self) -> int:
+        """What the engine has to write for the open batch, plus ``RECORD_COST_BYTES`` for each change."""
+        return self._unsaved_bytes - self._unsaved_before_bytes
 
     @property
     def room(self) -> int:
@@ -389,7 +396,8 @@ class Store:
     def hold(self, reader: object) -> None:
         """Keep all records that are readable now, until ``reader`` removes itself from ``holds``.
 
-        Does nothing until a compaction that had to wait is done, or readers could delay it for ever.
+        Once a compaction has had to wait, new holds are ignored until it ends.  Otherwise readers could delay
+        it forever.
         """
         if not self._has_compaction_waited:
             self.holds[reader] = self.compact_revision

@@ -38,6 +38,8 @@ STEP_COUNT = 2000
 #: This many bytes of previous pairs count as another event.  If only events counted, a step with 30 deleted
 #: values of 1 MB would take 0.15 s.
 PREVIOUS_BYTES: Final = 1000
+#: The same for the new pairs, which are in memory already.
+RECORD_BYTES: Final = 4000
 #: The parts of a larger batch are joined in another thread: that takes up to 3 ms a MB, but not the GIL.
 JOINED_BYTES: Final = 4 * 2**20
 
@@ -461,7 +463,7 @@ class _Batches:
             if change.main >= from_revision and not (spec.no_delete if change.is_deletion else spec.no_put):
                 event = self._events.of(change, spec.prev_kv)
                 events.append(event)
-                work += len(event.previous or b"") // PREVIOUS_BYTES
+                work += len(event.previous or b"") // PREVIOUS_BYTES + len(change.record) // RECORD_BYTES
         batch = EventBatch(events, spec.prev_kv) if events else None
         if parts:
             batch = joined(parts if batch is None else [*parts, batch])

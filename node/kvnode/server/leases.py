@@ -23,6 +23,7 @@ from kvnode.server.state import State
 from kvnode.server.stats import MemberStats
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError
+from kvnode.steps import slices_of
 from kvnode.turn import SHORT_TURN_S, Turn
 
 __all__ = ["Leases"]
@@ -158,11 +159,10 @@ class Leases:
             return LeaseTimeToLiveResponse(ID=lease_id, TTL=-1).SerializeToString()
         answer = LeaseTimeToLiveResponse(ID=lease_id, TTL=life.remaining_s, grantedTTL=life.granted_ttl_s)
         parts = [answer.SerializeToString()]
-        for start in range(0, len(life.keys) if keys else 0, STEP_KEYS):
+        for some in slices_of(life.keys if keys else (), STEP_KEYS):
             await self._listing.next()
             # Few keys are in order.  Sorting 100,000 would take 0.1 s, and clients of etcd expect no order.
-            some = sorted(life.keys[start : start + STEP_KEYS])
-            parts.append(LeaseTimeToLiveResponse(keys=some).SerializeToString())
+            parts.append(LeaseTimeToLiveResponse(keys=sorted(some)).SerializeToString())
         return b"".join(parts)
 
     async def expire(self) -> None:

@@ -6,7 +6,7 @@ and in when a disk write is done.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from kvnode.apply.applier import AppliedBatch, Applier, BrokenCommandError
+from kvnode.apply.applier import STEP_S, AppliedBatch, Applier, BrokenCommandError
 from kvnode.apply.faults import apply_again
 from kvnode.raft.errors import ProposalDroppedError
 from kvnode.raft.events import BecameLeader, Event
@@ -28,6 +28,8 @@ BATCH_BYTES = 1 << 20
 #: The state is written once it has grown by this much.  Small entries can copy large values, so a member that
 #: catches up would otherwise hold gigabytes in one batch.
 STATE_BATCH_BYTES = 4 << 20
+#: Answer this many writes between two looks at the clock.  An answer with a large value takes milliseconds.
+FEW_RESULTS = 8
 
 
 class Replica:
@@ -251,7 +253,10 @@ class Requests:
             while True:
                 batch = yield from self._replica.apply(effect.entries)
                 yield from on_applied(batch)
-                proposals.resolve(batch.results)
+                if len(batch.results) <= FEW_RESULTS:
+                    proposals.resolve(batch.results)
+                else:
+                    yield from self._resolve_in_steps(batch.results)
                 if batch.last_index >= effect.entries[-1].index:
                     break
                 yield None
@@ -261,6 +266,15 @@ class Requests:
                 is_due = proposals.term_passed(term) or is_due
         reads.applied(self._replica.applied_index)
         return is_due
+
+    def _resolve_in_steps(self, results: Sequence[tuple[int, object]]) -> Steps[None]:
+        clock = self._replica.applier.store.operations.clock
+        until_s = clock() + STEP_S
+        for start in range(0, len(results), FEW_RESULTS):
+            if clock() > until_s:
+                yield None
+                until_s = clock() + STEP_S
+            self._proposals.resolve(results[start : start + FEW_RESULTS])
 
     def skipped(self, metadata: SnapshotMetadata) -> None:
         """Stop waiting for entries that an installed snapshot has replaced."""
