@@ -311,17 +311,21 @@ def test_without_free_descriptors_new_clients_are_refused_and_the_others_served(
     def asks(client: http.client.HTTPConnection, path: str = "/livez", body: str | None = None) -> bool:
         try:
             client.request("POST" if body else "GET", path, body)
-            return client.getresponse().read() != b""
+            answer = client.getresponse()
+            return answer.read() != b"" and answer.status == 200
         except (ConnectionError, http.client.RemoteDisconnected):
             return False
 
     clients = [http.client.HTTPConnection("127.0.0.1", port, timeout=30) for _ in range(200)]
+    assert asks(clients[0], "/v3/kv/put", '{"key":"aw=="}')
     answered = [asks(client) for client in clients]
     assert all(answered[:50])
     assert not all(answered)
+    # These writes are large enough to need new files.
+    put = json.dumps({"key": "aw==", "value": "dnZ2" * 300_000})
+    for _ in range(80):
+        assert asks(clients[0], "/v3/kv/put", put), member.log_tail
     assert "too many connections" in member.log_text
-    for _ in range(20):
-        assert asks(clients[0], "/v3/kv/put", '{"key":"aw=="}')
     for client in clients:
         client.close()
     wait_until(

@@ -36,9 +36,10 @@ def post(member: MemberProcess, path: str, body: dict[str, str | int]) -> tuple[
 async def test_an_unknown_alarm_type_is_refused_and_all_members_stay_healthy(
     trio: ClusterProcesses, client: Client
 ) -> None:
-    request = {"action": "ACTIVATE", "memberID": "7", "alarm": 300}
-    status, answer = await asyncio.to_thread(post, trio[0], "/v3/maintenance/alarm", request)
-    assert (status, answer["message"]) == (400, "etcdserver: unknown alarm type")
+    for alarm in (3, 4, 300):
+        request = {"action": "ACTIVATE", "memberID": "7", "alarm": alarm}
+        status, answer = await asyncio.to_thread(post, trio[0], "/v3/maintenance/alarm", request)
+        assert (status, answer.get("message")) == (400, "etcdserver: unknown alarm type")
     await client.put("k", "v")
     for member in trio:
         status, answer = await asyncio.to_thread(post, member, "/v3/maintenance/status", {})

@@ -1,13 +1,16 @@
 """A connection between members sends everything that was written before it was closed."""
 
 import asyncio
+import ctypes
 import socket
+import struct
 import sys
 
 import pytest
 from kvnode.transport.connection import PeerConnection
 
 DEADLINE_S = 60.0
+SO_ATTACH_FILTER, SO_DETACH_FILTER = 26, 27
 
 
 async def connected() -> tuple[PeerConnection, socket.socket]:
@@ -29,13 +32,38 @@ def received(other: socket.socket) -> bytes:
     return bytes(got)
 
 
+def drop_all_packets(sock: socket.socket) -> None:
+    """Make Linux drop every packet for this socket before TCP sees it. This needs no privileges."""
+    accept_nothing = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: return 0
+    program = struct.pack("HP", 1, ctypes.addressof(accept_nothing))
+    sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+
+
+def retransmissions(sock: socket.socket) -> tuple[int, int]:
+    """Return how often TCP has repeated the oldest lost packet, and its next pause in microseconds."""
+    return struct.unpack("2xB5xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 12))
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="an option of Linux")
 async def test_lost_packets_are_repeated_at_constant_intervals() -> None:
     connection, other = await connected()
     with other:
         sock = connection.transport.get_extra_info("socket")
-        assert sock.getsockopt(socket.IPPROTO_TCP, 16) == 1  # TCP_THIN_LINEAR_TIMEOUTS
-        connection.abort()
+        # With BBR a new connection stays in its first slow start, in which Linux doubles the pauses anyway.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+        _, first_pause_us = retransmissions(sock)
+        drop_all_packets(other)
+        connection.write(b"lost three times")
+        async with asyncio.timeout(DEADLINE_S):
+            while (state := retransmissions(sock))[0] < 3:
+                await asyncio.sleep(0.01)
+        count, pause_us = state
+        # Linux doubles the pause after the sixth time in any case, and a busy machine may look that late.
+        assert pause_us < 2 * first_pause_us * 2 ** max(0, count - 6)
+
+        other.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+        connection.close()
+        assert await asyncio.to_thread(received, other) == b"lost three times"
 
 
 async def test_data_for_a_full_socket_is_sent_later() -> None:
