@@ -1,9 +1,11 @@
 """Whether a process may use a data directory. Each reason against it has its own error."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -314,3 +316,21 @@ def test_an_unknown_format_version_is_refused_without_touching_it(made: Path) ->
         pytest.raises(DataDirectoryError, match="format version 5; this kvnode reads only 3 and 4"),
     ):
         directory.check()
+
+
+def test_a_copy_of_a_directory_keeps_the_time_when_its_member_was_created(made: Path) -> None:
+    for file in made.iterdir():
+        os.utime(file, (0, 0))
+    with lock(made) as directory:
+        assert directory.last_founded_s() == pytest.approx(time.time(), abs=600)
+
+
+def test_an_upgrade_from_0_1_0_does_not_make_a_member_look_new(made: Path) -> None:
+    from kvnode.storage import data_dir
+
+    fields = {"format_version": 3, "cluster_id": "c1", "member_id": "a1"}
+    (made / "identity.json").write_text(json.dumps(fields | {"checksum": data_dir._checksum(fields)}))
+    (made / "founded").unlink(missing_ok=True)
+    with lock(made) as directory:
+        directory.open().close()
+        assert directory.last_founded_s() == 0

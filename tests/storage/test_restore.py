@@ -194,7 +194,7 @@ def test_marking_compacted_without_a_bump_ends_old_watches(snapshot: Path, tmp_p
 def test_a_used_directory_is_left_alone(snapshot: Path, tmp_path: Path) -> None:
     restored(snapshot, tmp_path / "data")
     before = sorted(path.name for path in (tmp_path / "data").iterdir())
-    with pytest.raises(RestoreTargetError, match=r"is not empty: it holds 'identity\.json'"):
+    with pytest.raises(RestoreTargetError, match=r"is not empty: it holds 'founded'"):
         restored(snapshot, tmp_path / "data")
     assert sorted(path.name for path in (tmp_path / "data").iterdir()) == before
     (tmp_path / "file").write_bytes(b"")

@@ -40,7 +40,7 @@ def force_alone(opened: OpenData, member_id: int, data: DataDirectory, requested
         return
     _remove_others(opened, member_id)
     if requested_s:
-        data.record_forced(requested_s)
+        data.record_founded(requested_s)
 
 
 def _remove_others(opened: OpenData, member_id: int) -> None:

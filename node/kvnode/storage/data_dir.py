@@ -5,7 +5,7 @@ Layout::
     lock                 held by flock while a process uses the directory
     identity.json        cluster and member ID; written last, so its presence means that all is complete
     removed              tombstone: the cluster removed this member
-    forced               the --force-new-cluster-time of the last request that this member carried out
+    founded              when this member was created, or the last --force-new-cluster-time that it obeyed
     log/                 a write-ahead log: the Raft log, and the name of its state generation
     state-<generation>/  LevelDB: the state; ``values`` in it has links to the log's files with large values
 
@@ -22,6 +22,7 @@ import json
 import os
 import re
 import shutil
+import time
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -52,7 +53,7 @@ __all__ = [
 _FORMAT_VERSION: Final = 4
 _READABLE_VERSIONS: Final = (3, 4)
 _LOCK: Final = "lock"
-_FORCED: Final = "forced"
+_FOUNDED: Final = "founded"
 _IDENTITY: Final = "identity.json"
 _REMOVED: Final = "removed"
 _LOG: Final = "log"
@@ -241,6 +242,7 @@ class DataDirectory:
                 log = LogStore.create(log_engine, start, state_generation=generation, path=str(log_path))
                 sync_directory(log_path)
                 sync_directory(log_path.parent)
+                self.record_founded(int(time.time()))
                 _write_file(self.path / _IDENTITY, _encode_identity(identity))
             except BaseException:
                 state.close()
@@ -280,13 +282,13 @@ class DataDirectory:
     def state_path(self, generation: str) -> Path:
         return self.path / f"{_STATE_PREFIX}{generation}"
 
-    def last_founded_s(self) -> float:
-        """Return when this member was created, or last asked to continue alone."""
-        forced = self.path / _FORCED
-        return float(forced.read_text()) if forced.exists() else (self.path / _IDENTITY).stat().st_mtime
+    def last_founded_s(self) -> int:
+        """Return when this member was created, or last asked to continue alone; 0 for data of 0.1.0."""
+        file = self.path / _FOUNDED
+        return int(file.read_text()) if file.exists() else 0
 
-    def record_forced(self, requested_s: int) -> None:
-        _write_file(self.path / _FORCED, b"%d\n" % requested_s)
+    def record_founded(self, time_s: int) -> None:
+        _write_file(self.path / _FOUNDED, b"%d\n" % time_s)
 
     def stage_state(self) -> tuple[str, Engine]:
         """Return a new, empty generation to receive a snapshot into.
@@ -405,7 +407,7 @@ def _lock(path: Path) -> int:
 def _is_ours(name: str) -> bool:
     return (
         name in _HARMLESS
-        or name in (_LOG, _REMOVED, _FORCED)
+        or name in (_LOG, _REMOVED, _FOUNDED)
         or name.endswith(_TEMPORARY_SUFFIX)
         or _STATE_PATTERN.fullmatch(name) is not None
     )
