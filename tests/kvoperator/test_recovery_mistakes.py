@@ -167,3 +167,19 @@ async def test_if_the_last_copy_is_on_a_deleted_claim_the_status_says_how_to_kee
     world.kube.mark_deleted(CLAIMS, world.get(CLAIMS, "data-demo-0"))
     await world.turns(3, seconds=10)
     assert world.condition("Available")["message"].endswith("PersistentVolume to Retain")
+
+
+async def test_a_member_is_refused_if_one_on_a_deleted_claim_has_applied_more() -> None:
+    world = await healthy(5)
+    world._stop(world.get(PODS, "demo-0")["metadata"]["uid"])
+    world.commit(500)
+    world.kube.mark_deleted(CLAIMS, world.get(CLAIMS, "data-demo-1"))
+    await world.lose(2, 3, 4)
+    hint = world.condition("Available")["message"]
+    world.recover_from(0)
+    await world.turns(3)
+    assert "operation" not in world.status()
+    events = [event for event in world.kube.all(EVENTS, NAMESPACE) if event["reason"] == "RequestRefused"]
+    for message in (hint, events[0]["message"]):
+        assert "The volume claim of demo-1 was deleted" in message
+    assert "kubectl annotate" not in hint

@@ -134,10 +134,13 @@ def take_recover_request(context: Context) -> Decision | None:
     )
     if claim is None or claim.is_terminating or not is_own:
         return refuse(context, request, "it has no volume")
-    applied = _candidates(context)
-    if ordinal in applied and applied[ordinal] < max(applied.values()):
-        advice = "To rule a member out, keep its pod from running"
-        return refuse(context, request, f"it could lose writes: {_applied_text(context)}. {advice}")
+    applied = _applied(context)
+    if ahead := [n for n in applied if ordinal in applied and applied[n] > applied[ordinal]]:
+        advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
+        advice.append("To rule a member out, keep its pod from running")
+        return refuse(
+            context, request, ". ".join([f"it could lose writes: {_applied_text(context)}", *advice])
+        )
     return accept(context, request, ordinal, reason=_REASON)
 
 
@@ -149,16 +152,19 @@ def recovery_hint(context: Context) -> str:
         return ""
     if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
         return ""
-    applied = _candidates(context)
-    hint = "" if applied or not leaderless else f". {_how_to_keep_volume(context, min(leaderless))}"
+    applied = _applied(context)
+    best = max(applied, key=lambda n: (applied[n], not _loses_volume(context, n)), default=None)
+    if best is None:
+        return ""
+    hint = f". {_how_to_keep_volume(context, best)}" if _loses_volume(context, best) else ""
     if len(leaderless) >= max(2, quorum_of(len(context.observed.status.member_ids))):
         hint += (
             ". Enough members are running, but they can't elect a leader. Check that they reach each other "
             "on port 2380: NetworkPolicies, DNS, peer certificates"
         )
-    if not applied or _ready_quorum(context):
+    if _loses_volume(context, best) or _ready_quorum(context):
         return hint
-    command = context.command_to_annotate(ANNOTATION_RECOVER_FROM, max(applied, key=lambda n: applied[n]))
+    command = context.command_to_annotate(ANNOTATION_RECOVER_FROM, best)
     return (
         f"{hint}. {_applied_text(context)}. If the other members are lost for good, make sure that they no "
         f"longer run (switch off unreachable nodes), and then: {command}"
@@ -170,14 +176,19 @@ def _leaderless(context: Context) -> set[int]:
     return {n for n, one in answers.items() if n in known and one.leader_id is None}
 
 
-def _candidates(context: Context) -> dict[int, int]:
-    """The applied index of each member that answers without a leader, and whose volume survives a restart."""
-    lasting = {claim.ordinal for claim in context.observed.claims if not claim.is_terminating}
-    return {n: context.observed.statuses[n].applied_index for n in sorted(_leaderless(context) & lasting)}
+def _applied(context: Context) -> dict[int, int]:
+    """The applied index of each member that answers without a leader."""
+    return {n: context.observed.statuses[n].applied_index for n in sorted(_leaderless(context))}
+
+
+def _loses_volume(context: Context, ordinal: int) -> bool:
+    """Whether the member's volume disappears when its pod stops."""
+    claim = context.observed.claim(ordinal)
+    return claim is None or claim.is_terminating
 
 
 def _applied_text(context: Context) -> str:
-    applied = (f"{context.pod_name(n)} has applied {index}" for n, index in _candidates(context).items())
+    applied = (f"{context.pod_name(n)} has applied {index}" for n, index in _applied(context).items())
     return f"{', '.join(applied)} log entries"
 
 
