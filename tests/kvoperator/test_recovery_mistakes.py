@@ -183,3 +183,21 @@ async def test_a_member_is_refused_if_one_on_a_deleted_claim_has_applied_more() 
     for message in (hint, events[0]["message"]):
         assert "The volume claim of demo-1 was deleted" in message
     assert "kubectl annotate" not in hint
+
+
+async def test_no_member_that_was_given_up_starts_if_the_operator_dies_after_a_second_choice() -> None:
+    for passes in range(1, 5):
+        world = await healthy()
+        await world.lose(0, 1)
+        await world.lose(2, is_damaged=True)
+        world.recover_from(2)
+        await world.reach("StartPod")
+        await world.turns(PASSES)
+        world.recover_from(1)
+        await world.reach("Requested")
+        for _ in range(passes):
+            await world.operator_pass()
+        for _ in range(3):
+            world.run_controllers()
+        assert not world.running_ids(), f"after {passes} passes"
+        await world.settle()

@@ -49,10 +49,13 @@ def forced_member(observed: Observed) -> str:
     if (
         operation is None
         or operation.type is not OperationType.RECOVER
-        or operation.step not in (Step.START_POD, Step.DISCARD_VOLUME)
+        or operation.step is Step.RESTART_POD
         or _has_quorum_of_several(observed.membership)
     ):
         return ""
+    if operation.step in (Step.REQUESTED, Step.STOP_POD):
+        # If the user chose again, keep the old flag. Without it, members that were given up could start.
+        return observed.workload.forced_member if observed.workload else ""
     return pod_name(observed.name, operation.ordinal)
 
 
