@@ -201,3 +201,25 @@ async def test_no_member_that_was_given_up_starts_if_the_operator_dies_after_a_s
             world.run_controllers()
         assert not world.running_ids(), f"after {passes} passes"
         await world.settle()
+
+
+@pytest.mark.parametrize("has_ended", [False, True], ids=["stuck and outdated", "ended"])
+async def test_a_recovery_keeps_the_pod_that_holds_the_chosen_members_deleted_claim(has_ended: bool) -> None:
+    world = await healthy()
+    await world.lose(1, 2)
+    world.recover_from(0)
+    await world.reach("StartPod")
+    for _ in range(3):
+        await world.operator_pass()
+    world.run_stateful_set()
+    pod = world.get(PODS, "demo-0")
+    world.kube.mark_deleted(CLAIMS, world.get(CLAIMS, "data-demo-0"))
+    if has_ended:
+        world.kube.update(PODS, pod, lambda one: one.update(status={"phase": "Failed"}))
+    else:
+        world._show_exit(pod, 1)
+        world.change_spec({"resources": {"requests": {"cpu": "1"}}})
+    for _ in range(PASSES):
+        await world.operator_pass()
+    assert "deletionTimestamp" not in world.get(PODS, "demo-0")["metadata"]
+    assert "Retain" in world.condition("Degraded")["message"]

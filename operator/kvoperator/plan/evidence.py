@@ -41,7 +41,7 @@ def _problem(context: Context, action: Action) -> str | None:
             return foreign_member_problem(context)
         case DeleteClaim():
             return foreign_member_problem(context) or _claim_problem(context, action)
-        case DeletePod():
+        case DeletePod() if not _is_recovering(context):
             return _pod_problem(context, action)
         case _:
             return None
@@ -83,7 +83,7 @@ def _claim_problem(context: Context, action: DeleteClaim) -> str | None:
 def holds_deleted_volume(context: Context, pod: ObservedPod) -> bool:
     """Whether a member would lose its volume with the pod, because the volume claim was deleted."""
     claim, member = context.observed.claim(pod.ordinal), context.view.by_ordinal.get(pod.ordinal)
-    if claim is None or not claim.is_terminating or _is_recovering(context):
+    if claim is None or not claim.is_terminating:
         return False
     if context.view.membership is None:
         return context.observed.status.cluster_id is not None
