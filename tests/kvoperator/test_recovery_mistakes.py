@@ -223,3 +223,18 @@ async def test_a_recovery_keeps_the_pod_that_holds_the_chosen_members_deleted_cl
         await world.operator_pass()
     assert "deletionTimestamp" not in world.get(PODS, "demo-0")["metadata"]
     assert "Retain" in world.condition("Degraded")["message"]
+
+
+async def test_a_member_that_is_evicted_while_another_one_restarts_degrades_the_cluster() -> None:
+    world = await healthy(5)
+    world.change_spec({"resources": {"requests": {"cpu": "1"}}})
+    for _ in range(3):
+        await world.operator_pass()
+    assert "deletionTimestamp" in world.get(PODS, "demo-4")["metadata"]
+    for name in ("demo-4", "demo-1"):
+        pod = world.get(PODS, name)
+        world._stop(pod["metadata"]["uid"])
+        world.kube.remove(PODS, pod)
+    for _ in range(2):
+        await world.operator_pass()
+        assert world.condition("Degraded")["message"] == "demo-1 is Unhealthy"

@@ -309,7 +309,9 @@ def _degraded(context: Context, decision: Decision, *, is_late: bool) -> Conditi
 def _is_restarting(context: Context, ordinal: int) -> bool:
     """Whether a rollout is replacing this pod, and nothing has gone wrong so far."""
     operation, pod = context.operation, context.observed.pod(ordinal)
-    if operation is None or operation.type is not OperationType.ROLLOUT or context.observed.obstacle(ordinal):
+    if operation is None or operation.type is not OperationType.ROLLOUT:
+        return False
+    if operation.ordinal != ordinal or context.observed.obstacle(ordinal):
         return False
     return pod is None or (
         not pod.is_node_lost and (pod.is_terminating or context.now_s - pod.created_s < START_S)

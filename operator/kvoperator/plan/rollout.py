@@ -41,6 +41,9 @@ def roll_out(context: Context) -> Decision | None:
     if len(view.voter_ids) > 1:
         away = _not_serving(context, besides=ordinal)
         if away is not None and view.health(member) is Health.HEALTHY:
+            # The operation keeps naming the last restarted pod, so that only its absence counts as planned.
+            if context.operation is not None and context.operation.type is OperationType.ROLLOUT:
+                operation = context.operation
             return wait(
                 f"waiting for {away} before {pod.name} is restarted", reason="RollingOut", operation=operation
             )
