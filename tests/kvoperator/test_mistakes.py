@@ -231,7 +231,8 @@ async def test_a_backup_with_one_volume_of_three_can_be_recovered_from() -> None
     world.kube.put(CLUSTERS, {**{k: old[k] for k in ("apiVersion", "kind", "spec")}, "metadata": restored})
     await turns(world, 100)
     message = world.condition("Ready")["message"]
-    assert message.startswith("1 of 3 members run; 2 are needed. demo-1 has applied")
+    assert message.startswith("1 of 3 members run; 2 are needed. Applied log entries: ")
+    assert "recover-from=demo-1" in message
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await turns(world, 3)
     await world.settle()

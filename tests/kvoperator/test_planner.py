@@ -651,7 +651,7 @@ def test_a_requested_operation_is_saved_before_its_annotation_is_removed() -> No
 @pytest.mark.parametrize(
     ("change", "value", "why"),
     [
-        pytest.param(lambda one: one, "demo-2", "the quorum is not lost, it answers", id="quorum-answers"),
+        pytest.param(lambda one: one, "demo-2", "the cluster still has a quorum", id="quorum-answers"),
         pytest.param(
             lambda one: ready_only(one, 0, 2),
             "demo-2",
@@ -755,7 +755,7 @@ def test_an_accepted_recovery_is_dropped_if_the_quorum_returns_before_it_starts(
     spec = make_spec()
     observed = in_flight(settled(spec), replace(RECOVERING, step=Step.REQUESTED))
     planned = decide(spec, asked(observed, names.ANNOTATION_RECOVER_FROM, "demo-2"))
-    assert refusal(planned).endswith("the quorum is not lost, it answers")
+    assert refusal(planned).endswith("the cluster still has a quorum")
     assert planned.status.operation is None
 
 

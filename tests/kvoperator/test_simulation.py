@@ -127,7 +127,7 @@ async def test_the_status_after_a_lost_majority_names_what_is_left_and_how_to_re
     world.now_s += 60
     await world.operator_pass()
     message = world.condition("Available")["message"]
-    assert f"demo-2 has applied {world.cluster.committed if world.cluster else 0}" in message
+    assert f"{world.cluster.committed if world.cluster else 0} on demo-2" in message
     assert "kubectl annotate kvcluster demo kvcluster.dev/recover-from=demo-2 -n apps" in message
 
 

@@ -35,8 +35,13 @@ def force_alone(opened: OpenData, member_id: int, data: DataDirectory, requested
     Raises:
         StartError: According to its data, this member was removed.
     """
-    if 0 < requested_s <= data.last_founded_s():
-        log.warning("--force-new-cluster is ignored, because --force-new-cluster-time is too old")
+    if 0 < requested_s <= (founded_s := data.last_founded_s()):
+        log.warning(
+            "--force-new-cluster is ignored: --force-new-cluster-time is %d, but this member was created or"
+            " last recovered at %d",
+            requested_s,
+            founded_s,
+        )
         return
     _remove_others(opened, member_id)
     if requested_s:

@@ -65,7 +65,7 @@ class WorkloadInputs:
     forced_member: str = ""
     """During a recovery: the member that continues alone. No other member may start."""
     recovery_started_s: int = 0
-    """With this, the member ignores the pod template of an earlier recovery, if somebody restores it."""
+    """When the recovery began. A member uses this to ignore a restored template of an earlier recovery."""
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
 

@@ -60,7 +60,7 @@ def forced_member(observed: Observed) -> str:
 
 
 def without_finished_recovery(observed: Observed) -> Observed:
-    """Take a recovery out of a restored old status, so that it doesn't run a second time."""
+    """If an old status was restored, drop its finished recovery, so that it doesn't run again."""
     operation = observed.status.operation
     if operation is None or operation.type is not OperationType.RECOVER:
         return observed
@@ -119,7 +119,7 @@ def take_recover_request(context: Context) -> Decision | None:
     if begun is not None and not _can_choose_again(context, begun):
         return refuse(context, request, f"a recovery from {context.pod_name(begun.ordinal)} is under way")
     if context.view.membership is not None:
-        return refuse(context, request, "the quorum is not lost, it answers")
+        return refuse(context, request, "the cluster still has a quorum")
     given_up = {claim.ordinal for claim in context.own_claims if claim.forced_member}
     if ordinal is None or ordinal not in {*known, *given_up}:
         members = ", ".join(context.pod_name(n) for n in known) or "not known"
@@ -140,9 +140,9 @@ def take_recover_request(context: Context) -> Decision | None:
     applied = _applied(context)
     if ahead := [n for n in applied if ordinal in applied and applied[n] > applied[ordinal]]:
         advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
-        advice.append("To rule a member out, keep its pod from running")
+        advice.append("To recover from this member anyway, first stop the members that are ahead of it")
         return refuse(
-            context, request, ". ".join([f"it could lose writes: {_applied_text(context)}", *advice])
+            context, request, ". ".join([f"it could lose writes. {_applied_text(context)}", *advice])
         )
     return accept(context, request, ordinal, reason=_REASON)
 
@@ -191,8 +191,8 @@ def _loses_volume(context: Context, ordinal: int) -> bool:
 
 
 def _applied_text(context: Context) -> str:
-    applied = (f"{context.pod_name(n)} has applied {index}" for n, index in _applied(context).items())
-    return f"{', '.join(applied)} log entries"
+    applied = (f"{index} on {context.pod_name(n)}" for n, index in _applied(context).items())
+    return f"Applied log entries: {', '.join(applied)}"
 
 
 def _how_to_keep_volume(context: Context, ordinal: int) -> str:
