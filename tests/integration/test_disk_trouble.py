@@ -52,7 +52,8 @@ async def test_a_leader_whose_disk_stalls_hands_over_and_recovers(cluster: MakeC
             assert (await asyncio.to_thread(old.http_get, "/health"))[0] == 503
             assert (await asyncio.to_thread(old.http_get, "/livez"))[0] == 200
             assert "the disk has stalled" in old.log_text
-            async with Client(old.client_url, timeout_s=30.0) as there:
+            # The client repeats a refused read until its time is up.
+            async with Client(old.client_url, timeout_s=5.0) as there:
                 for refused in (there.put("k", "v"), there.get("k")):
                     with pytest.raises(KvClientError, match="disk stalled"):
                         await refused

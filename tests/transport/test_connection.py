@@ -49,8 +49,6 @@ async def test_lost_packets_are_repeated_at_constant_intervals() -> None:
     connection, other = await connected()
     with other:
         sock = connection.transport.get_extra_info("socket")
-        # With BBR a new connection stays in its first slow start, in which Linux doubles the pauses anyway.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
         _, first_pause_us = retransmissions(sock)
         drop_all_packets(other)
         connection.write(b"lost three times")

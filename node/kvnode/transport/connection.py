@@ -30,9 +30,8 @@ USER_TIMEOUT_MS = 5_000
 
 _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", 18)
 #: Linux then repeats a lost packet every 0.2 s while few are unacknowledged, instead of doubling the pause
-#: each time.  With half of a leader's packets lost for 1 s, writes stopped for 0.5 s instead of 0.9 s (means
-#: of 12); with half lost in both directions, it hardly helped.  The chaos run's fault "short loss" measures
-#: it again.
+#: each time.  With half of all peer packets lost for 1 s, writes stopped for 0.65 s instead of 1.15 s
+#: (medians of 20).  The chaos run's fault "short loss" measures it again.
 _TCP_THIN_LINEAR_TIMEOUTS = 16
 
 
@@ -66,6 +65,9 @@ class PeerConnection:
                 sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
                 if sys.platform == "linux":
                     sock.setsockopt(socket.IPPROTO_TCP, _TCP_THIN_LINEAR_TIMEOUTS, 1)
+                    # With BBR, that option has no effect.  Reno is the alternative that needs no privileges.
+                    if sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).startswith(b"bbr"):
+                        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
         if self._on_open is not None:
             self._on_open(self)
 
