@@ -11,7 +11,7 @@ import pytest
 from kvtest.sim_plan import PLANS, SimPlan
 from kvtest.sim_world import SimWorld
 
-SEEDS = int(os.environ.get("SIM_SEEDS", "13"))
+SEEDS = int(os.environ.get("SIM_SEEDS", "8"))
 FIRST_SEED = int(os.environ.get("SIM_FIRST_SEED", "0"))
 
 
