@@ -307,8 +307,9 @@ async def test_a_large_answer_is_joined_in_a_thread(
     assert (await served.client.kv("KV/Txn", request)).responses[0].response_range.kvs == before.kvs
 
 
+@pytest.mark.parametrize("is_in_txn", [False, True], ids=["range", "txn"])
 async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, is_in_txn: bool
 ) -> None:
     monkeypatch.setattr(long_range, "LONG_PAIRS", 1000)
     await fill(served)
@@ -322,8 +323,20 @@ async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
             steps += 1
             return super().step(store)
 
+    class CountedTxn(LongTxn):
+        def step(self, store: Store) -> bool:
+            nonlocal steps
+            steps += 1
+            return super().step(store)
+
     monkeypatch.setattr(long_ranges, "LongRange", Counted)
-    found = await served.client.kv("KV/Range", pb.RangeRequest(key=b"large", range_end=b"largf"))
+    request = pb.RangeRequest(key=b"large", range_end=b"largf")
+    if is_in_txn:
+        monkeypatch.setattr(long_ranges, "LongTxn", CountedTxn)
+        answer = await served.client.kv("KV/Txn", pb.TxnRequest(success=[{"request_range": request}]))
+        found = answer.responses[0].response_range
+    else:
+        found = await served.client.kv("KV/Range", request)
     assert [len(pair.value) for pair in found.kvs] == [2**20] * 5
     assert steps >= 5
 

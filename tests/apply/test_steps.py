@@ -6,9 +6,11 @@ from kvnode.apply import applier, txn, writes
 from kvnode.apply.errors import ResponseTooLargeError
 from kvnode.apply.long_range import LongRange
 from kvnode.apply.long_txn import LongTxn
-from kvnode.apply.range_read import encode_slice, execute_range
+from kvnode.apply.range_read import encode_range, encode_slice, execute_range
 from kvnode.apply.txn import execute_read_txn
 from kvnode.auth.caller import MEMBER
+from kvnode.mvcc.errors import LongResponseError
+from kvnode.mvcc.key_index import KEY_COST_BYTES
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as rpc
 from kvtest.state_machine import AsUser, Request, StateMachine
@@ -153,15 +155,22 @@ def test_a_command_that_reads_values_reads_few_in_a_step(request_: Request) -> N
         pytest.param(rpc.TxnRequest(success=[{"request_range": ONLY_KEYS}]), id="a range"),
     ],
 )
-@pytest.mark.parametrize("start", ["none", "from records", "from a saved index"])
-def test_a_step_handles_few_long_keys(request_: Request, start: str) -> None:
+def test_a_step_handles_few_long_keys(request_: Request) -> None:
     machine = StateMachine()
     machine.do(rpc.LeaseGrantRequest(ID=7, TTL=60))
     for key in EACH:
         machine.put(key.ljust(steps.STEP_KEY_BYTES // 2), lease=7)
-    if start != "none":
-        machine.reopen(list(machine.applier.store.copy_index()[1]) if "saved" in start else ())
     assert len(list(machine.applier.steps([machine.entry(request_)]))) >= KEYS // 2 - 1
+
+
+def test_a_short_page_behind_many_deleted_keys_is_not_read_at_once(machine: StateMachine) -> None:
+    machine.do(DELETE_ALL)
+    machine.put(b"last")
+    store = machine.applier.store
+    page = rpc.RangeRequest(key=b"\0", range_end=b"\0", limit=1, revision=store.current_revision)
+    machine.put(b"later")
+    with pytest.raises(LongResponseError):
+        encode_range(store, page, KEYS // 2 * KEY_COST_BYTES)
 
 
 def test_keys_are_sorted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:

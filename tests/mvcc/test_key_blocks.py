@@ -40,6 +40,9 @@ def _check(blocks, expected):
     assert len(blocks) == len(expected)
     assert list(blocks.items(b"", None)) == [(key, expected[key][0]) for key in sorted(expected)]
     assert {key: blocks.facts(key) for key in expected} == expected
+    # Removed keys don't stay in memory as separators.
+    separators = [key for group in blocks._groups for key in group.firsts]
+    assert {*separators[1:], *blocks._firsts[1:]} <= set(expected)
 
 
 @given(CHANGES, KEYS, KEYS)

@@ -9,13 +9,15 @@ from kvnode.mvcc import key_blocks, key_index
 from kvnode.mvcc.key_index import KeyIndex
 from kvnode.mvcc.revision import pack
 
-#: Too long for a flip.
-LONG = b"d" * (key_index.LONG_KEY_BYTES + 1)
+#: A flip has only the start of this key.
+LONG = b"d" * (key_index.FLIP_KEY_BYTES + 1)
 #: One change per revision: a key, and whether it is a put.
 HISTORIES = st.lists(
     st.tuples(st.sampled_from([b"a", b"b", b"c", LONG]), st.sampled_from([True, True, False])), max_size=40
 )
-RANGES = st.tuples(st.sampled_from([b"\0", b"a", b"b", b"bb"]), st.sampled_from([None, b"b", b"c", b"z"]))
+RANGES = st.tuples(
+    st.sampled_from([b"\0", b"a", b"b", b"bb", LONG]), st.sampled_from([None, b"b", b"c", LONG, b"z"])
+)
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -34,9 +34,10 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.long_range import LONG_BYTES, is_long
 from kvnode.apply.long_txn import is_long_txn
-from kvnode.apply.range_read import LongResponseError, encode_range
+from kvnode.apply.range_read import encode_range
 from kvnode.apply.txn import check_comparisons, execute_read_txn
 from kvnode.apply.updates import read_update
+from kvnode.mvcc.errors import LongResponseError
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -156,7 +157,11 @@ class KvService:
             if is_long_txn(store, request):
                 self._long_ranges.begin(call, request, check)
                 return None
-            response = execute_read_txn(store, request)
+            try:
+                response = execute_read_txn(store, request, LONG_BYTES)
+            except LongResponseError:
+                self._misjudged_ranges.begin(call, request, check)
+                return None
             self._gate.fill(response.header)
             return response.SerializeToString()
 

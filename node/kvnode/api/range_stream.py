@@ -36,6 +36,8 @@ FIRST_PIECE = 10
 #: Most keys that are checked, and bytes that are read, at a time.
 SLICE_KEYS = 500
 SLICE_BYTES = 256 * 1024
+#: Only this many streams read at a time, because each holds megabytes until it has a piece to send.
+READERS = 16
 
 
 class RangeStreams:
@@ -45,6 +47,7 @@ class RangeStreams:
         self._gate = gate
         self._member: MemberPort = gate.member
         self._turn = Turn(SHORT_TURN_S)
+        self._readers = asyncio.Semaphore(READERS)
         #: Streams take turns to prefetch, so that syncs of the log wait behind only a few reads.
         self._prefetching = asyncio.Lock()
 
@@ -75,7 +78,8 @@ class RangeStreams:
             await call.write(_piece(pairs, around))
 
         range_end = request.range_end or request.key + b"\0"
-        count = await self._count(request.key, range_end, revision)
+        async with self._readers:
+            count = await self._count(request.key, range_end, revision)
         has_more = not request.count_only and 0 < request.limit < count
         left = 0 if request.count_only else request.limit if has_more else count
         pairs, start, wanted = b"", request.key, FIRST_PIECE
@@ -83,9 +87,11 @@ class RangeStreams:
             if pairs:
                 await write(pairs)
                 wanted = _adjusted(wanted, len(pairs), self._member.config.max_request_bytes)
-            pairs, size, start = await self._read(
-                start, stop_of(range_end), revision, min(wanted, left), request.keys_only
-            )
+                pairs = b""  # free them before the wait
+            async with self._readers:
+                pairs, size, start = await self._read(
+                    start, stop_of(range_end), revision, min(wanted, left), request.keys_only
+                )
             left -= size
         await write(pairs, self._ending(header_revision, has_more, count))
 

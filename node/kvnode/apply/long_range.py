@@ -36,7 +36,7 @@ SLICE_PAIRS: Final = 1000
 SLICE_BYTES: Final = 512 * 1024
 #: To sort by value, the values of this many keys are read at a time.
 FEW_KEYS: Final = 8
-#: Memory for each pair that is to be sorted, besides its key and value.
+#: Memory for each pair that waits to be read or sorted, besides its key and value.
 ROW_BYTES: Final = 128
 
 
@@ -60,7 +60,7 @@ def is_long(store: Store, request: RangeRequest) -> bool:
         pairs = index.count(start, stop)
     else:
         pairs = index.key_count(start, stop)
-    if pairs > (FEW_KEYS if request.sort_target == RangeRequest.VALUE or index.has_long_keys else LONG_PAIRS):
+    if pairs > (FEW_KEYS if request.sort_target == RangeRequest.VALUE else LONG_PAIRS):
         return True
     return not request.keys_only and pairs * store.mean_record_bytes > LONG_BYTES
 
@@ -117,8 +117,13 @@ class LongRange:
         self._parts: list[bytes] = []
         #: Size of the pairs read so far.
         self.size_bytes = 0
-        #: The same, and the memory for the rows that are to be sorted.
-        self.held_bytes = 0
+        #: Memory for the rows that are to be sorted, and for the keys of the last slice.
+        self._rows_bytes = self._slice_bytes = 0
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the reading holds."""
+        return self.size_bytes + self._rows_bytes + self._slice_bytes
 
     def step(self, store: Store) -> bool:
         """Read a slice, if any is left.  Return whether the response is complete.
@@ -183,6 +188,7 @@ class LongRange:
             self._start, self._stop, self.revision, keys, reverse=self._is_plain and self._is_reversed
         )
         self._has_walked = True
+        self._slice_bytes = len(last or b"") + sum(ROW_BYTES + len(key) for key, _ in versions)
         if last is None:
             self._is_walking = False
         elif self._is_plain and self._is_reversed:
@@ -203,9 +209,9 @@ class LongRange:
                 self._is_walking = self._count is None and self._is_walking
         rows = sorted_rows(store, self._request, versions)
         self._runs.append(rows)
-        self.held_bytes += sum(ROW_BYTES + len(key) for _, key, _ in rows)
+        self._rows_bytes += sum(ROW_BYTES + len(key) for _, key, _ in rows)
         if self._request.sort_target == RangeRequest.VALUE:
-            self.held_bytes += sum(len(value) for value, _, _ in rows if isinstance(value, bytes))
+            self._rows_bytes += sum(len(value) for value, _, _ in rows if isinstance(value, bytes))
         if not self._is_walking:
             self._choose_sorted()
 
@@ -241,5 +247,4 @@ class LongRange:
         del self._next[:count]
         self._parts.append(pairs)
         self.size_bytes += len(pairs)
-        self.held_bytes += len(pairs)
         return True

@@ -31,6 +31,8 @@ def is_long_txn(store: Store, request: TxnRequest) -> bool:
 
 
 def _has_many_pairs(store: Store, request: RangeRequest) -> bool:
+    if request.range_end and request.sort_target == RangeRequest.VALUE:
+        return True  # it reads values that it doesn't return
     if not request.range_end or request.count_only or 0 < request.limit <= SHORT_PAIRS:
         return is_long(store, request)
     return store.index.key_count(request.key, stop_of(request.range_end)) > SHORT_PAIRS

@@ -11,6 +11,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from kvnode.apply.ranges import stop_of
+from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.records import encode_record, parse_record, varint
 from kvnode.mvcc.revision import MAIN_SHIFT, key_of
 from kvnode.mvcc.store import Store
@@ -20,7 +21,6 @@ from kvnode.steps import Step
 __all__ = [
     "SHORT_PAIRS",
     "KeyVersion",
-    "LongResponseError",
     "RangeSlice",
     "encode_pairs",
     "encode_range",
@@ -63,10 +63,6 @@ def execute_range(store: Store, request: RangeRequest) -> RangeResponse:
     return response
 
 
-class LongResponseError(Exception):
-    """The response must be read in slices: it is larger than estimated, or must wait for the disk."""
-
-
 def encode_range(store: Store, request: RangeRequest, limit_bytes: int = sys.maxsize) -> bytes:
     """Return the serialized response to a checked request, without its header.
 
@@ -95,7 +91,7 @@ def _encode_range(store: Store, request: RangeRequest, limit_bytes: int) -> byte
     revision = request.revision
     if revision > 0:
         store.check_revision(revision)
-    found = _find(store, request, store.past_revision(revision))
+    found = _find(store, request, store.past_revision(revision), limit_bytes)
     parts: list[bytes] = []
     if not found.versions:
         pass
@@ -159,12 +155,13 @@ def encode_slice(
     store.check_revision(revision)
     versions, last_key = store.index.slice_at(start, stop, revision, limit_keys)
     pairs, count, prefetch = encode_pairs(store, versions[:limit], keys_only, limit_bytes, blocking_reads)
-    if count < len(versions):
-        return RangeSlice(pairs, count, versions[count][0], prefetch)
+    if count < len(versions) or count == limit:
+        # Not the next key itself: it may be huge, and a stream keeps this while its client doesn't read.
+        return RangeSlice(pairs, count, versions[count - 1][0] + b"\0" if count else start, prefetch)
     return RangeSlice(pairs, count, None if last_key is None else last_key + b"\0", None)
 
 
-def _find(store: Store, request: RangeRequest, revision: int | None) -> _Found:
+def _find(store: Store, request: RangeRequest, revision: int | None, limit_bytes: int) -> _Found:
     """Return the versions that belong in the response; ``revision`` is from ``Store.past_revision``."""
     index = store.index
     start, range_end = request.key, request.range_end
@@ -181,14 +178,18 @@ def _find(store: Store, request: RangeRequest, revision: int | None) -> _Found:
         stop = stop_of(range_end)
         if stop is not None and stop <= start:
             return _Found([], 0, False)
-        count = index.count(start, stop) if revision is None else index.count_at(start, stop, revision)
+        count = (
+            index.count(start, stop)
+            if revision is None
+            else index.count_at(start, stop, revision, limit_bytes)
+        )
         if request.count_only or not count:
             return _Found([], count, False)
         is_reversed = is_by_key(request) and request.sort_order == _DESCEND
         if revision is None:
-            versions = index.versions(start, stop, reverse=is_reversed)
+            versions = index.versions(start, stop, reverse=is_reversed, room_bytes=limit_bytes)
         else:
-            versions = index.versions_at(start, stop, revision, reverse=is_reversed)
+            versions = index.versions_at(start, stop, revision, reverse=is_reversed, room_bytes=limit_bytes)
     limit = request.limit
     if range_end and is_by_key(request):
         if limit > 0:

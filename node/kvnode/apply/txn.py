@@ -13,9 +13,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.long_range import LONG_BYTES, LongRange, is_long
-from kvnode.apply.range_read import LongResponseError, encode_range, facts_of
+from kvnode.apply.range_read import encode_range, facts_of
 from kvnode.apply.ranges import stop_of
 from kvnode.apply.writes import STEP_VALUES, KeyWriter
+from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.store import Store
@@ -235,16 +236,22 @@ def execute_branch(
             yield from writer.delete_range(op, answer.response_delete_range)
 
 
-def execute_read_txn(store: Store, request: TxnRequest) -> TxnResponse:
+def execute_read_txn(store: Store, request: TxnRequest, limit_bytes: int = sys.maxsize) -> TxnResponse:
     """Return the response to a checked transaction of only ranges.
 
     Raises:
         FutureRevisionError, CompactedError: a range's revision can't be read.
+        LongResponseError: the ranges exceed ``limit_bytes``, or one needs steps.  Only with a limit.
     """
     branch = finish(choose_branch(store, request))
     check_branch(store, branch, None)
     response = TxnResponse()
-    finish(execute_branch(store, branch, RangeReader(store), None, response))
+    reader = RangeReader(store, limit_bytes)
+    for _ in execute_branch(store, branch, reader, None, response):
+        if reader.reading is not None and limit_bytes < sys.maxsize:
+            raise LongResponseError
+    if reader.room_bytes < 0:
+        raise LongResponseError
     response.header.revision = store.current_revision
     return response
 

@@ -57,8 +57,7 @@ class _Group:
 
     def __init__(self, blocks: list[bytes], firsts: list[bytes]) -> None:
         self.blocks = blocks
-        #: For each block, a key that is above all keys of the block before and not above its own.  The first
-        #: one isn't used.
+        #: The first key of each block, except for the first block of the first group.
         self.firsts = firsts
         #: How many keys the blocks have.
         self.count = sum([block[0] for block in blocks])
@@ -154,14 +153,23 @@ class KeyBlocks:
         group.blocks[block_at] = _pack(records)
         group.count -= 1
         self._count -= 1
-        if not group.count and len(self._groups) > 1:
-            del self._groups[group_at]
-            del self._firsts[group_at or 1]  # the first one isn't used
-        else:
-            _merge(group, block_at + 1)
-            _merge(group, block_at)
-            self._merge_groups(group_at + 1)
-            self._merge_groups(group_at)
+        if not group.count:
+            if len(self._groups) > 1:
+                del self._groups[group_at]
+                del self._firsts[group_at or 1]  # the first one isn't used
+            del group.blocks[1:], group.firsts[1:]
+            return
+        # The removed key must not stay in ``firsts``: it may be large, and no quota counts it there.
+        if not records:
+            del group.blocks[block_at], group.firsts[block_at]
+        elif not position:
+            group.firsts[block_at] = _key(group.blocks[block_at], 0)
+        if group_at:
+            self._firsts[group_at] = group.firsts[0]
+        _merge(group, block_at + 1)
+        _merge(group, block_at)
+        self._merge_groups(group_at + 1)
+        self._merge_groups(group_at)
 
     def count_before(self, key: bytes) -> int:
         """Return how many keys are below ``key``."""
@@ -303,8 +311,7 @@ def _merge(group: _Group, block_at: int) -> None:
     if not 0 < block_at < len(blocks):
         return
     left, right = blocks[block_at - 1], blocks[block_at]
-    is_one_empty = not left[0] or not right[0]
-    if left[0] + right[0] <= BLOCK_KEYS // 2 and (is_one_empty or len(left) + len(right) <= _BLOCK_BYTES):
+    if left[0] + right[0] <= BLOCK_KEYS // 2 and len(left) + len(right) <= _BLOCK_BYTES:
         blocks[block_at - 1] = _pack(_records(left) + _records(right))
         del blocks[block_at]
         del group.firsts[block_at]
@@ -330,10 +337,11 @@ def _record(block: bytes, position: int) -> int:
     return 1 + 4 * block[0] + _uint32(block, 1 + 4 * position)
 
 
-def _key(block: bytes, position: int) -> bytes:
+def _key(block: bytes, position: int, limit_bytes: int = 1 << 32) -> bytes:
+    """Return a key, or its start.  To compare it with another key, one byte more than that has is enough."""
     at = _record(block, position)
     key_at = at + _HEAD_BYTES
-    return block[key_at : key_at + _uint32(block, at + _LENGTH_OFFSET)]
+    return block[key_at : key_at + min(_uint32(block, at + _LENGTH_OFFSET), limit_bytes)]
 
 
 def _position(block: bytes, key: bytes) -> int:
@@ -342,7 +350,7 @@ def _position(block: bytes, key: bytes) -> int:
     high = block[0]
     while low < high:
         middle = (low + high) >> 1
-        if _key(block, middle) < key:
+        if _key(block, middle, len(key) + 1) < key:
             low = middle + 1
         else:
             high = middle
@@ -351,7 +359,8 @@ def _position(block: bytes, key: bytes) -> int:
 
 def _find(block: bytes, position: int, key: bytes) -> int:
     """Return where the record at ``position`` begins, or 0 if it isn't that of ``key``."""
-    return _record(block, position) if position < block[0] and _key(block, position) == key else 0
+    is_there = position < block[0] and _key(block, position, len(key) + 1) == key
+    return _record(block, position) if is_there else 0
 
 
 def _head(key: bytes, facts: Facts) -> bytes:

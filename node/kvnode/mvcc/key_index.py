@@ -16,6 +16,7 @@ Deleted keys are in a list of their own, which only reads at old revisions use, 
 current revision don't depend on them.
 """
 
+import sys
 from array import array
 from bisect import bisect_left
 from collections import deque
@@ -27,6 +28,7 @@ from typing import Final, TypeAlias
 
 from sortedcontainers import SortedList
 
+from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.index_copy import KeysPiece
 from kvnode.mvcc.key_blocks import Facts, KeyBlocks, items_of
 from kvnode.mvcc.revision import MAIN_SHIFT, NO_REVISION
@@ -52,8 +54,10 @@ _HAS_HISTORY: Final[Facts] = (0, 0, 0)
 #: How many flips are kept, to count the keys at recent revisions without walking the range.  A client that
 #: lists keys in pages at a fixed revision needs the count on each page.
 FLIPS_KEPT: Final = 16_384
-#: Longer keys get no flips.  Flips outlive their keys, so they could hold gigabytes that no quota counts.
-LONG_KEY_BYTES: Final = 1024
+#: A flip has at most this many bytes of its key.  Flips outlive their keys, and no quota counts them.
+FLIP_KEY_BYTES: Final = 1024
+#: Looking at a key takes as long as copying this many bytes.
+KEY_COST_BYTES: Final = 1024
 
 
 class KeyIndex:
@@ -70,7 +74,6 @@ class KeyIndex:
         "_histories",
         "_live",
         "_restoring",
-        "has_long_keys",
     )
 
     def __init__(self) -> None:
@@ -83,8 +86,6 @@ class KeyIndex:
         self._flips_complete_since = 0
         #: Only used until ``restored``: the history of each key, or its only version.
         self._restoring: dict[bytes, int | History] = {}
-        #: Whether there have been keys so long that even a few hundred must be read in steps.
-        self.has_long_keys = False
 
     def __len__(self) -> int:
         """The number of live keys."""
@@ -101,7 +102,7 @@ class KeyIndex:
             if previous:
                 self._histories[key] = _history([version, create_revision, previous, packed])
                 return create_revision, version, previous
-            self._flip(main, key, 1)
+            self._flips.append((main, key[:FLIP_KEY_BYTES], 1))
             return main, 1, NO_REVISION
         previous = entry[-1]
         if previous & 1:
@@ -110,7 +111,7 @@ class KeyIndex:
             self._append(key, entry, packed)
             self._dead.remove(key)
             self._live.add(key, _HAS_HISTORY)
-            self._flip(main, key, 1)
+            self._flips.append((main, key[:FLIP_KEY_BYTES], 1))
             return main, 1, NO_REVISION
         version = entry[0] + 1
         entry[0] = version
@@ -131,7 +132,7 @@ class KeyIndex:
             self._append(key, entry, packed)
         self._live.remove(key)
         self._dead.add(key)
-        self._flip(main, key, -1)
+        self._flips.append((main, key[:FLIP_KEY_BYTES], -1))
         return previous
 
     # Reads at the current revision.
@@ -156,11 +157,16 @@ class KeyIndex:
         return map(itemgetter(0), self._live.items(start, stop))
 
     def versions(
-        self, start: bytes, stop: bytes | None, *, reverse: bool = False
+        self, start: bytes, stop: bytes | None, *, reverse: bool = False, room_bytes: int = sys.maxsize
     ) -> Iterator[tuple[bytes, int]]:
-        """Yield (key, version) for the live keys of the range."""
+        """Yield (key, version) for the live keys of the range.
+
+        Raises:
+            LongResponseError: the keys so far, each with ``KEY_COST_BYTES``, exceed ``room_bytes``.
+        """
         histories = self._histories
         for key, packed in self._live.items(start, stop, reverse=reverse):
+            room_bytes = _spend(room_bytes, key)
             entry = histories.get(key)
             yield key, packed if entry is None else entry[-1]
 
@@ -193,25 +199,35 @@ class KeyIndex:
         return [(key, found) for key, packed in items if (found := self._at(key, packed, revision))], last
 
     def versions_at(
-        self, start: bytes, stop: bytes | None, revision: int, *, reverse: bool = False
+        self,
+        start: bytes,
+        stop: bytes | None,
+        revision: int,
+        *,
+        reverse: bool = False,
+        room_bytes: int = sys.maxsize,
     ) -> Iterator[tuple[bytes, int]]:
-        """Yield (key, version) for the keys of the range that were live at ``revision``."""
+        """Like ``versions``, at ``revision``.  Keys that weren't live then use up ``room_bytes`` too."""
         for key, packed in self._items(start, stop, reverse):
+            room_bytes = _spend(room_bytes, key)
             version = self._at(key, packed, revision)
             if version:
                 yield key, version
 
-    def count_at(self, start: bytes, stop: bytes | None, revision: int) -> int:
+    def count_at(self, start: bytes, stop: bytes | None, revision: int, room_bytes: int = sys.maxsize) -> int:
         """Return how many keys of the range were live at ``revision``.
 
         At recent revisions it doesn't have to walk the range; see ``known_count_at``.
         """
         count = self.known_count_at(start, stop, revision)
-        return sum(1 for _ in self.versions_at(start, stop, revision)) if count is None else count
+        if count is None:
+            return sum(1 for _ in self.versions_at(start, stop, revision, room_bytes=room_bytes))
+        return count
 
     def known_count_at(self, start: bytes, stop: bytes | None, revision: int) -> int | None:
         """Return the same as ``count_at``, or None if that needs a walk over the range."""
-        if revision < self._flips_known_since:
+        # A shortened key compares like the whole one only with shorter bounds.
+        if revision < self._flips_known_since or max(len(start), len(stop or b"")) >= FLIP_KEY_BYTES:
             return None
         count = self.count(start, stop)
         for main, key, step in reversed(self._flips):
@@ -318,7 +334,7 @@ class KeyIndex:
                 stop = items[0][0]
                 break
             blocks.append(block)
-            seen += max(len(items), len(block) // LONG_KEY_BYTES)
+            seen += max(len(items), len(block) // KEY_COST_BYTES)
             for key, packed in items:
                 entry = histories.get(key)
                 if entry is not None or packed >= bound:
@@ -340,7 +356,6 @@ class KeyIndex:
         """Add keys that ``copy`` has returned.  Call ``restored`` after the last records."""
         for block in piece.blocks:
             self._live.append(block)
-            self.has_long_keys |= len(block) > block[0] * LONG_KEY_BYTES
         at = 0
         for key, count in zip(piece.keys, piece.counts, strict=True):
             if count:
@@ -397,16 +412,14 @@ class KeyIndex:
         else:
             live.extend(self._restored())
         self._flips.clear()
+        self._flips.extend([(main, key[:FLIP_KEY_BYTES], step) for main, key, step in flips])
         self._flips_complete_since = flips_complete_since
-        for main, key, step in flips:
-            self._flip(main, key, step)
 
     def _restored(self) -> Iterator[tuple[bytes, Facts]]:
         """Yield the restored keys that are live, in order.  Also stores histories and deleted keys."""
         entries = self._restoring
         for key in sorted(entries):
             entry = entries[key]
-            self.has_long_keys |= len(key) > LONG_KEY_BYTES
             if isinstance(entry, int):
                 facts = entry, entry >> MAIN_SHIFT, 1
                 if KeyBlocks.can_hold(facts):
@@ -422,13 +435,6 @@ class KeyIndex:
             else:
                 yield key, facts
         self._restoring = {}
-
-    def _flip(self, main: int, key: bytes, step: int) -> None:
-        if len(key) <= LONG_KEY_BYTES:
-            self._flips.append((main, key, step))
-        else:
-            self.has_long_keys = True
-            self._flips_complete_since = max(self._flips_complete_since, main)
 
     def _add(self, key: bytes, facts: Facts) -> Facts:
         """Add a key with one version, unless it is live.  Returns the facts that were known."""
@@ -464,6 +470,12 @@ class KeyIndex:
             entry.append(packed)
         except OverflowError:
             self._histories[key] = [*entry, packed]
+
+
+def _spend(room_bytes: int, key: bytes) -> int:
+    if room_bytes < 0:
+        raise LongResponseError
+    return room_bytes - len(key) - KEY_COST_BYTES
 
 
 def _take(items: Iterable[tuple[bytes, int]], limit: int) -> Slice:
