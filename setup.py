@@ -120,6 +120,7 @@ class Compile(Command):
             if known["sources"] == hashes:
                 listed.write_text(json.dumps(known | {"stamps": stamps}))
                 return
+        print("Compiling the busiest modules of kvnode; this takes two minutes or more", file=sys.stderr)
         shutil.rmtree(target, ignore_errors=True)
         self.distribution.ext_modules = extensions()
         build = self.get_finalized_command("build_ext")
