@@ -302,13 +302,20 @@ class Connections:
         start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
         is_read = method.is_read if is_read is None else is_read
         backoff_s = _FIRST_BACKOFF_S
+        answers: list[KvClientError] = []
         while True:
             order = self._order() if endpoint is None else [self.named(endpoint)]
             failures: list[KvClientError] = []
-            if is_read and len(order) > 1:
-                response = await self._hedged_round(order, method, request, deadline_s, failures)
-            else:
-                response = await self._plain_round(order, method, request, deadline_s, failures, is_read)
+            try:
+                if is_read and len(order) > 1:
+                    response = await self._hedged_round(order, method, request, deadline_s, failures)
+                else:
+                    response = await self._plain_round(order, method, request, deadline_s, failures, is_read)
+            except KvClientError as error:
+                # The last attempt may have had only a moment.  Then the refusal before it says more.
+                if answers and is_read and error.code is StatusCode.DEADLINE_EXCEEDED:
+                    raise answers[-1] from error
+                raise
             if response is not None:
                 return response
             answers = [failure for failure in failures if not isinstance(failure, ConnectionFailedError)]

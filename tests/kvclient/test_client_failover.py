@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
 
+import grpc
 import pytest
 import pytest_asyncio
 from kvclient import ConnectionFailedError, KvClientError, prefix
@@ -67,6 +68,28 @@ async def test_a_call_ends_at_its_timeout_even_while_it_connects(is_read: bool) 
         async with client, asyncio.timeout(DEADLINE_S):
             with pytest.raises(ConnectionFailedError, match="though it accepts connections"):
                 await (client.get("k") if is_read else client.put("k", "v"))
+
+
+async def test_a_read_that_times_out_after_a_refusal_reports_the_refusal() -> None:
+    calls = 0
+
+    async def refuse_then_hang(_: bytes, context: grpc.aio.ServicerContext) -> None:
+        nonlocal calls
+        calls += 1
+        if calls > 1:
+            await asyncio.Event().wait()
+        await context.abort(grpc.StatusCode.UNAVAILABLE, "disk stalled")
+
+    methods = {"Range": grpc.unary_unary_rpc_method_handler(refuse_then_hang)}
+    server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("etcdserverpb.KV", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with Client(f"127.0.0.1:{port}", timeout_s=3.0) as client:
+            with pytest.raises(KvClientError, match="disk stalled"):
+                await client.get("k")
+    finally:
+        await server.stop(None)
 
 
 async def test_calls_use_another_member_after_theirs_was_killed(
