@@ -70,7 +70,8 @@ def test_a_new_cluster_has_a_leader_long_before_an_election_timeout(cluster: Mak
 def test_the_member_whose_peer_url_comes_first_leads_a_new_cluster(cluster: MakeCluster) -> None:
     # Of two members, the one that campaigns first wins. Their IDs are as good as random.
     for number in range(3):
-        pair = cluster(2, f"pair-{number}")
+        # On a busy machine, the usual timeout could start an election before both are connected.
+        pair = cluster(2, f"pair-{number}", election_timeout="25000")
         first = min(pair, key=lambda member: member.peer_url).status()
         assert first.leader == first.header.member_id
 

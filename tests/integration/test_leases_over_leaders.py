@@ -109,7 +109,8 @@ async def test_a_lease_lists_all_of_its_keys_or_none_while_they_are_deleted(
     cluster: Callable[..., ClusterProcesses],
 ) -> None:
     count = 20_000
-    async with Client(cluster(1).endpoints, timeout_s=60.0) as client:
+    # The member's timeout for requests grows with this one. A busy machine needs more than the usual 7 s.
+    async with Client(cluster(1, election_timeout="25000").endpoints, timeout_s=60.0) as client:
         lease_id = (await client.lease.grant(3600)).ID
         for start in range(0, count, 100):
             puts = [op_put(f"{key:05}", lease_id=lease_id) for key in range(start, start + 100)]
