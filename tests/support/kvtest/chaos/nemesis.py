@@ -404,8 +404,7 @@ class Nemesis:
         self._now(f"without {away.name}")
         away.member.kill()
         await self._hold()
-        response = await self._cluster.client.range(everything(), count_only=True, limit=1)
-        revision = max(response.header.revision - 500, 1)
+        revision = await self._revision_to_compact(500)
         self._fault.detail += f", up to {revision}"
         try:
             await self._cluster.client.compact(revision, is_physical=True, timeout_s=30.0)
@@ -435,10 +434,16 @@ class Nemesis:
 
     async def _compact(self, work: Fault) -> None:
         """Compact, but keep the revisions that disconnected watches may still need."""
-        response = await self._cluster.client.range(everything(), count_only=True, limit=1)
-        revision = max(response.header.revision - self._upkeep_chance.choice([5000, 10_000]), 1)
+        revision = await self._revision_to_compact(self._upkeep_chance.choice([5000, 10_000]))
         work.detail = f"up to {revision}"
         await self._cluster.client.compact(revision, is_physical=self._upkeep_chance.random() < 0.5)
+
+    async def _revision_to_compact(self, kept: int) -> int:
+        """Keep ``kept`` revisions, and all that no watch of everything has yet: the checks need them all."""
+        response = await self._cluster.client.range(everything(), count_only=True, limit=1)
+        whole = [watch for watch in self._history.watches if not watch.first_key and not watch.end_key]
+        received = max((watch.known_revision for watch in whole), default=0)
+        return max(min(response.header.revision - kept, received), 1)
 
     async def _defragment(self, work: Fault) -> None:
         await self._cluster.client.maintenance.defragment(self._any_member(work), timeout_s=60.0)
