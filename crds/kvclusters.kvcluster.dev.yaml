@@ -35,6 +35,7 @@ spec:
         - {name: Voters, type: integer, jsonPath: .status.voters, priority: 1}
         - {name: Leader, type: string, jsonPath: .status.leader.member, priority: 1}
         - {name: Available, type: string, jsonPath: '.status.conditions[?(@.type=="Available")].status'}
+        - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
         - {name: Progressing, type: string, jsonPath: '.status.conditions[?(@.type=="Progressing")].reason'}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema: &schema

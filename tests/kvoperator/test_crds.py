@@ -327,6 +327,7 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
             "Voters",
             "Leader",
             "Available",
+            "Status",
             "Progressing",
             "Age",
         ],
