@@ -24,9 +24,8 @@ from kvoperator.manifests.snapshot_job import snapshot_job
 from kvoperator.model import names
 from kvoperator.model.snapshot import parse_snapshot_spec
 from kvoperator.model.spec import ClusterSpec
-from kvoperator.model.status import to_timestamp
 from kvtest.operator_admin import Administrator, recover, spend_day
-from kvtest.operator_world import NAME, NAMESPACE, Member, World
+from kvtest.operator_world import NAME, NAMESPACE, Member, World, on_lost_node
 
 
 async def settled(replicas: int = 3, **spec: Any) -> World:
@@ -990,8 +989,7 @@ def lose_node(world: World, name: str) -> None:
     pod = world.kube.find(PODS, NAMESPACE, name)
     assert pod is not None
     world._stop(pod["metadata"]["uid"])
-    unknown = [{"type": "Ready", "status": "Unknown", "lastTransitionTime": to_timestamp(world.now_s)}]
-    world.kube.update(PODS, pod, lambda one: one["status"].update(conditions=unknown))
+    world.kube.update(PODS, pod, lambda one: one["status"].update(conditions=on_lost_node(world.now_s)))
 
 
 async def test_a_cluster_scales_in_though_the_node_of_a_removed_member_is_lost() -> None:

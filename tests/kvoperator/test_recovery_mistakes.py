@@ -8,7 +8,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, STATEFUL_SETS, Manifest, ResourceType
 from kvoperator.model import names
 from kvtest.operator_admin import Administrator
-from kvtest.operator_world import NAME, NAMESPACE, World
+from kvtest.operator_world import NAME, NAMESPACE, World, on_lost_node
 
 #: A recovery takes fewer passes than this.
 PASSES = 16
@@ -238,3 +238,41 @@ async def test_a_member_that_is_evicted_while_another_one_restarts_degrades_the_
     for _ in range(2):
         await world.operator_pass()
         assert world.condition("Degraded")["message"] == "demo-1 is Unhealthy"
+
+
+async def test_a_member_on_a_lost_node_is_refused_while_another_one_answers() -> None:
+    world = await healthy()
+    await world.lose(0, 1)
+    status = {"phase": "Running", "conditions": on_lost_node(world.now_s)}
+    world.kube.update(PODS, world.get(PODS, "demo-1"), lambda one: one.update(status=status))
+    world.recover_from(1)
+    await world.turns(3)
+    assert "operation" not in world.status()
+    [event] = (event for event in world.kube.all(EVENTS, NAMESPACE) if event["reason"] == "RequestRefused")
+    assert "its node doesn't report" in event["message"]
+
+
+async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node() -> None:
+    world = await healthy()
+    await world.lose(0, 1)
+    world.recover_from(2)
+    await world.reach("StartPod")
+    run_kubelet = world.run_kubelet
+    unscheduled = {"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False"}]}
+    #: Oldest first. The first one that still exists has the node.
+    queue: list[str] = []
+
+    def run_first_pod(pod: Manifest) -> None:
+        pods = sorted(world.kube.all(PODS, NAMESPACE), key=lambda one: one["metadata"]["name"])
+        uids = [one["metadata"]["uid"] for one in pods]
+        queue[:] = dict.fromkeys(uid for uid in queue + uids if uid in uids)
+        if pod["metadata"]["uid"] == queue[0] or "deletionTimestamp" in pod["metadata"]:
+            run_kubelet(pod)
+        else:
+            world.kube.update(PODS, pod, lambda one: one.update(status=unscheduled))
+
+    world.run_kubelet = run_first_pod  # type: ignore[method-assign]
+    await world.turns(5 * PASSES, seconds=3)
+    assert world.status()["operation"]["type"] != "Recover", world.describe()
+    world.run_kubelet = run_kubelet  # type: ignore[method-assign]
+    await world.settle()

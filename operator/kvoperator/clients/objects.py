@@ -62,8 +62,13 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         reason = "ContainerCreating" if reason == "PodInitializing" else reason
     created_s = from_timestamp(metadata.get("creationTimestamp"))
     is_ready = ready.get("status") == "True"
-    # The node controller sets these when the kubelet has stopped reporting.
-    is_silent = ready.get("status") == "Unknown" or ready.get("reason") == "NodeNotReady"
+    # When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason.
+    are_containers_ready = (conditions.get("ContainersReady") or {}).get("status") == "True"
+    is_silent = ready.get("status") == "Unknown" or (
+        ready.get("status") == "False"
+        and are_containers_ready
+        and ready.get("reason") in (None, "NodeNotReady")
+    )
     is_overdue = is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
     owners = {one.get("kind") for one in metadata.get("ownerReferences") or ()}
     return ObservedPod(

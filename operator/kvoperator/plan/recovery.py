@@ -41,6 +41,8 @@ __all__ = [
 ]
 
 _REASON: Final = "Recovering"
+#: The scheduler tries a waiting pod again within 10 s. Only after that does it get a free node first.
+_SCHEDULER_BACKOFF_S: Final = 15.0
 
 
 def forced_member(observed: Observed) -> str:
@@ -137,7 +139,10 @@ def take_recover_request(context: Context) -> Decision | None:
     )
     if claim is None or claim.is_terminating or not is_own:
         return refuse(context, request, "it has no volume")
-    applied = _applied(context)
+    applied, pod = _applied(context), context.observed.pod(ordinal)
+    if applied and ordinal not in applied and pod is not None and pod.is_node_lost:
+        problem = "its node doesn't report. Start that node, or choose a member that answers"
+        return refuse(context, request, f"{problem}. {_applied_text(context)}")
     if ahead := [n for n in applied if ordinal in applied and applied[n] > applied[ordinal]]:
         advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
         advice.append("To recover from this member anyway, first stop the members that are ahead of it")
@@ -374,12 +379,41 @@ def _continue_alone(context: Context) -> Decision:
     if len(view.voter_ids) == 1 and ordinal in view.by_ordinal:
         return _go_to(context, Step.DISCARD_VOLUME, f"{name} is the only member now")
     pod = context.observed.pod(ordinal)
-    detail = (
-        f"{pod.message}. {_how_to_choose_again(context)}" if pod is not None and pod.message else "starting"
-    )
-    return wait(
-        f"waiting for {name} to start as the only member: {detail}", reason=_REASON, operation=operation
-    )
+    problem = pod.message.rstrip(".") if pod is not None else ""
+    detail = f"{problem}. {_how_to_choose_again(context)}" if problem else "starting"
+    message = f"waiting for {name} to start as the only member: {detail}"
+    return _free_node(context, operation, message) or wait(message, reason=_REASON, operation=operation)
+
+
+def _free_node(context: Context, operation: Operation, message: str) -> Decision | None:
+    """Delete a pod without a member that may have taken the only node on which the chosen member can run.
+
+    A StatefulSet creates lower pods first. Their new, empty volumes would tie them to that node.
+    """
+    observed = context.observed
+    chosen = observed.pod(operation.ordinal)
+    if chosen is None or chosen.waiting_reason != "Unschedulable" or context.view.membership is not None:
+        return None
+    if context.now_s >= operation.deadline_s:
+        return None  # it hasn't helped
+    why = f"it has no member, and may keep {chosen.name} from being scheduled"
+    for pod in observed.pods:
+        is_placed = pod.waiting_reason != "Unschedulable" and not pod.is_terminating
+        if not is_placed or pod.ordinal in observed.statuses:
+            continue
+        if context.now_s - pod.created_s < _SCHEDULER_BACKOFF_S:
+            continue
+        claim = next((one for one in context.own_claims if one.ordinal == pod.ordinal), None)
+        action: DeleteClaim | DeletePod = DeletePod(name=pod.name, uid=pod.uid, why=why)
+        if operation.step is Step.START_POD:
+            if not _may_restart(context, pod):
+                continue
+        elif claim is None or claim.member_id is not None or pod.ordinal in observed.status.member_ids:
+            continue
+        elif not claim.is_terminating:
+            action = DeleteClaim(name=claim.name, uid=claim.uid, why=why)
+        return act(action, message, reason=_REASON, operation=operation)
+    return None
 
 
 def _discard_former(context: Context) -> Decision | None:
@@ -413,6 +447,7 @@ def _serve_again(context: Context) -> Decision | None:
     operation = _at(context, Step.RESTART_POD)
     member = context.view.by_ordinal.get(operation.ordinal)
     if member is None or context.view.health(member) is not Health.HEALTHY:
-        name = context.pod_name(operation.ordinal)
-        return wait(f"waiting for {name} to serve", reason=_REASON, operation=operation)
+        problem = context.observed.obstacle(operation.ordinal)
+        message = f"waiting for {context.pod_name(operation.ordinal)} to serve" + (problem and f": {problem}")
+        return _free_node(context, operation, message) or wait(message, reason=_REASON, operation=operation)
     return None

@@ -44,7 +44,7 @@ from kvoperator.model.status import Images, to_timestamp
 from kvoperator.reconcile import ClusterReconciler
 from kvtest.fake_kube import FakeKube
 
-__all__ = ["InvariantError", "OperatorCrashError", "World"]
+__all__ = ["InvariantError", "OperatorCrashError", "World", "on_lost_node"]
 
 NAMESPACE = "apps"
 NAME = "demo"
@@ -108,6 +108,12 @@ class AlwaysLeading:
 
     async def confirm(self, *, is_harmless: bool = False) -> None:
         return None
+
+
+def on_lost_node(now_s: float) -> list[dict[str, str]]:
+    """The conditions of a ready pod after Kubernetes has noticed that its node has failed."""
+    unready = {"type": "Ready", "status": "False", "lastTransitionTime": to_timestamp(now_s)}
+    return [unready, {"type": "ContainersReady", "status": "True"}]
 
 
 class World:
