@@ -232,7 +232,6 @@ class Watcher:
             metadata=aio.Metadata(*self._metadata, *token_metadata(token))
         )
         self._stack.callback(stream.cancel)
-        self._stream = stream
         request = rpc_pb2.WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision
@@ -252,6 +251,8 @@ class Watcher:
             raise
         if response.canceled or not response.created:
             raise self._cancellation(response)
+        # Only now, or the answer to ``request_progress`` could arrive before the confirmation.
+        self._stream = stream
         self.created = response
         if self.next_revision == 0:
             # The watch starts at the revision after the one in this response.

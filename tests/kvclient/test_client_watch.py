@@ -89,6 +89,19 @@ async def test_progress_reports_the_revision_up_to_which_all_events_have_arrived
         assert watcher.next_revision == batch.revision + 1
 
 
+async def test_progress_may_be_requested_while_a_watch_connects(client: Client, space: str) -> None:
+    watcher = client.watch(space + "k")
+    connecting = asyncio.create_task(watcher.__aenter__())
+    requests = []
+    # In every turn of the event loop, because only one of them is at the wrong moment.
+    while not connecting.done():
+        requests.append(asyncio.create_task(watcher.request_progress()))
+        await asyncio.sleep(0)
+    await connecting
+    await watcher.close()
+    await asyncio.gather(*requests)
+
+
 async def test_a_timeout_loses_no_event(client: Client, space: str) -> None:
     async with client.watch(space + "k") as watcher:
         with pytest.raises(TimeoutError):
