@@ -369,8 +369,9 @@ class Load:
         while True:
             client = self._client()
             try:
-                next_revision = await self._one_stream(client, keys, log, next_revision)
+                await self._one_stream(client, keys, log, max(next_revision, log.known_revision + 1))
             except CompactedError as error:
+                next_revision = max(next_revision, log.known_revision + 1)
                 oldest = error.compact_revision or next_revision
                 log.gaps.append((next_revision, oldest - 1))
                 next_revision = oldest
@@ -381,7 +382,7 @@ class Load:
                 await client.close()
             log.resumptions += 1
 
-    async def _one_stream(self, client: Client, keys: KeyRange, log: WatchLog, next_revision: int) -> int:
+    async def _one_stream(self, client: Client, keys: KeyRange, log: WatchLog, next_revision: int) -> None:
         ends_s = asyncio.get_running_loop().time() + self._chance.uniform(5, 30)
         async with client.watch(keys, start_revision=next_revision) as watcher:
             while asyncio.get_running_loop().time() < ends_s:
@@ -393,12 +394,9 @@ class Load:
                     continue
                 if batch.is_progress:
                     log.bookmarks.append((len(log.batches), batch.revision))
-                    next_revision = max(next_revision, batch.revision + 1)
                     continue
                 events = [(event.kv.mod_revision, _change(event)) for event in batch.events]
                 log.batches.append((now_ns(), events))
-                next_revision = events[-1][0] + 1
-        return next_revision
 
 
 def _change(event: kv_pb2.Event) -> Change:
