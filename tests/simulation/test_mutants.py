@@ -22,6 +22,7 @@ QUICK = (
     "entries-skipped",
     "proposed-twice",
     "change-counts-early",
+    "old-snapshot-taken",
     "snapshot-without-leases",
     "watch-loses-at-catch-up",
     "watch-skips-compacted",

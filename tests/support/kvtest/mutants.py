@@ -242,7 +242,7 @@ MUTANTS = (
         "kvnode.raft.follower:_snapshot_refusal",
         "if metadata.index <= log.commit_index:",
         "if False:",
-        "lagging-members",
+        "late-snapshots",
     ),
     # Reads.
     Mutant(

@@ -33,6 +33,8 @@ class SimPlan:
     duplicate: float = 0.05
     late: float = 0.05
     partitions: float = 0.2
+    #: Each snapshot arrives a second time after this many seconds; 0 for never.
+    snapshot_again_s: float = 0.0
     # Processes.
     crashes: float = 0.25
     repair_s: tuple[float, ...] = (0.01, 0.5, 3.0)
@@ -75,6 +77,7 @@ PLANS = {
     "bad-network": SimPlan(loss=0.15, duplicate=0.2, late=0.3, crashes=0.1, partitions=0.1),
     "changing-users": SimPlan(user_changes=4.0, transfers=0.5, trims=3.0, conf_changes=0.5),
     "lagging-members": SimPlan(trims=8.0, partitions=0.5, crashes=0.5, slow_disks=0.6, watches=30.0),
+    "late-snapshots": SimPlan(trims=8.0, partitions=0.5, snapshot_again_s=3.0),
     "bad-disks": SimPlan(
         seconds=30.0,
         writes=30.0,

@@ -531,6 +531,15 @@ class SimWorld:
                 ended(False)
             else:
                 self._watch_install(receiver, process, message.to_id, lambda: ended(False))
+                if self.plan.snapshot_again_s:
+                    self.after(self.plan.snapshot_again_s, arrive_again)
+
+        def arrive_again() -> None:
+            receiver = self.processes.get(message.to_id)
+            # For an old snapshot, a member reads no chunks.
+            if receiver and not self.is_frozen(receiver) and metadata.index <= receiver.applier.applied_index:
+                self.note("old snapshot", message.from_id, message.to_id, metadata.index)
+                self.guarded(receiver, partial(receiver.receive, current, (), lambda: None))
 
         self.after(0.002 + self.rng.random() * self.rng.choice([0.01, 1.0, 4.0]), arrive)
 
