@@ -1,7 +1,6 @@
 """A connection between members sends everything that was written before it was closed."""
 
 import asyncio
-import ctypes
 import socket
 import struct
 import sys
@@ -10,7 +9,7 @@ import pytest
 from kvnode.transport.connection import PeerConnection
 
 DEADLINE_S = 60.0
-SO_ATTACH_FILTER, SO_DETACH_FILTER = 26, 27
+IP_MINTTL = 21
 
 
 async def connected() -> tuple[PeerConnection, socket.socket]:
@@ -32,13 +31,6 @@ def received(other: socket.socket) -> bytes:
     return bytes(got)
 
 
-def drop_all_packets(sock: socket.socket) -> None:
-    """Make Linux drop every packet for this socket before TCP sees it. This needs no privileges."""
-    accept_nothing = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: return 0
-    program = struct.pack("HP", 1, ctypes.addressof(accept_nothing))
-    sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
-
-
 def retransmissions(sock: socket.socket) -> tuple[int, int]:
     """Return how often TCP has repeated the oldest lost packet, and its next pause in microseconds."""
     return struct.unpack("2xB5xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 12))
@@ -50,7 +42,8 @@ async def test_lost_packets_are_repeated_at_constant_intervals() -> None:
     with other:
         sock = connection.transport.get_extra_info("socket")
         _, first_pause_us = retransmissions(sock)
-        drop_all_packets(other)
+        # Linux drops all packets with a lower TTL, before TCP sees them.
+        other.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
         connection.write(b"lost three times")
         async with asyncio.timeout(DEADLINE_S):
             while (state := retransmissions(sock))[0] < 3:
@@ -59,7 +52,7 @@ async def test_lost_packets_are_repeated_at_constant_intervals() -> None:
         # Linux doubles the pause after the sixth time in any case, and a busy machine may look that late.
         assert pause_us < 2 * first_pause_us * 2 ** max(0, count - 6)
 
-        other.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+        other.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 0)
         connection.close()
         assert await asyncio.to_thread(received, other) == b"lost three times"
 
