@@ -396,7 +396,8 @@ async def test_a_long_queue_is_read_in_several_turns_while_it_changes(
     put(member, b"n/60")
     later = asyncio.ensure_future(contenders.turn(b"n/", b"n/60", member.applier.store.current_revision))
     async with asyncio.timeout(60):
-        for number in range(8, 41):
+        # n/25 goes first, so that it is never the oldest key, however soon the watch catches up.
+        for number in (25, *range(8, 25), *range(26, 41)):
             assert not last.done()
             delete(member, b"n/%02d" % number)
             await asyncio.sleep(0)
