@@ -74,7 +74,7 @@ async def test_compaction_and_restarts_leave_all_members_with_the_same_hash(
 
 async def test_a_compaction_interrupted_by_a_kill_is_finished_after_the_restart(cluster: MakeCluster) -> None:
     member = cluster(1)[0]
-    async with Client(member.client_url, timeout_s=30.0) as client:
+    async with Client(member.client_url, timeout_s=30.0, dial_timeout_s=30.0) as client:
         for start in range(0, 6000, 500):
             await asyncio.gather(*(client.put(f"k{n % 50}", str(n)) for n in range(start, start + 500)))
         revision = (await client.range("x")).header.revision
@@ -93,7 +93,7 @@ async def test_a_compaction_interrupted_by_a_kill_is_finished_after_the_restart(
 async def test_the_index_is_saved_for_a_compaction_that_begins_during_another(cluster: MakeCluster) -> None:
     # With pauses between the steps, the first compaction takes a while.
     member = cluster(1, compaction_sleep_interval="1s")[0]
-    async with Client(member.client_url, timeout_s=30.0) as client:
+    async with Client(member.client_url, timeout_s=30.0, dial_timeout_s=30.0) as client:
         revisions = []
         for _ in range(2):
             await asyncio.gather(*(client.put("k", str(n)) for n in range(1000)))
@@ -110,7 +110,7 @@ async def test_the_index_is_saved_for_a_compaction_that_begins_during_another(cl
 async def test_a_compaction_keeps_up_with_new_writes(cluster: MakeCluster) -> None:
     # With all its pauses, this compaction would take 200 s.
     member = cluster(1, compaction_sleep_interval="100ms", compaction_batch_limit="1")[0]
-    async with Client(member.client_url, timeout_s=30.0) as client:
+    async with Client(member.client_url, timeout_s=30.0, dial_timeout_s=30.0) as client:
         await asyncio.gather(*(client.put("k", str(n)) for n in range(2000)))
         revision = (await client.range("x")).header.revision
         compaction = asyncio.create_task(client.compact(revision, is_physical=True))
