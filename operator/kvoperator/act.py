@@ -110,7 +110,7 @@ async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi 
             await _consume(action, target, kube)
             if action.refusal:
                 return [Event(reason="RequestRefused", message=action.refusal, is_warning=True)]
-            return []
+            return [Event(reason="RequestAccepted", message=f"{action.name}={action.value} is accepted")]
         case AddLearner() | PromoteMember() | RemoveMember() | UpdateMember() | MoveLeader():
             assert members is not None
             return [await _change_membership(action, target, members)]

@@ -569,26 +569,25 @@ def _target(spec: ClusterSpec, observed: Observed) -> Target:
 
 
 def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Event]:
-    old = {one.get("type"): one.get("status") for one in before.get("conditions") or ()}
+    """An Event for each condition that has a new status, or a new reason to worry."""
+    old = {one.get("type"): one for one in before.get("conditions") or ()}
     events = []
     for condition in status.conditions:
-        if condition.type not in _REPORTED_CONDITIONS or old.get(condition.type) == condition.status:
+        if condition.type not in _REPORTED_CONDITIONS:
             continue
         is_good_when = ConditionType(condition.type) in (
             ConditionType.AVAILABLE,
             ConditionType.STORAGE_READY,
         )
         is_good = condition.status == (ConditionStatus.TRUE if is_good_when else ConditionStatus.FALSE)
-        if is_good and condition.type not in old:
+        # These reasons are normal in a cluster's first seconds.
+        is_warning = not is_good and condition.reason not in ("Bootstrapping", "Pending")
+        last = old.get(condition.type, {})
+        if is_good and not last:
             continue
-        events.append(
-            Event(
-                reason=condition.reason,
-                message=f"{condition.type} is {condition.status}: {condition.message}",
-                # These reasons are normal in a cluster's first seconds.
-                is_warning=not is_good and condition.reason not in ("Bootstrapping", "Pending"),
-            )
-        )
+        if last.get("status") != condition.status or (is_warning and last.get("reason") != condition.reason):
+            message = f"{condition.type} is {condition.status}: {condition.message}"
+            events.append(Event(reason=condition.reason, message=message, is_warning=is_warning))
     return events
 
 

@@ -251,7 +251,12 @@ async def test_if_the_member_to_recover_from_can_not_start_another_one_can_be_ch
         disk.is_damaged = True
         world._stop(pod["metadata"]["uid"])
     await turns(world, 100)
+    # The operator accepts a silent member only while no other one answers.
+    last = world.kube.find(PODS, NAMESPACE, "demo-2")
+    assert last is not None
+    world._stop(last["metadata"]["uid"])
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
+    await world.operator_pass()
     await turns(world, 100)
     assert "waiting for demo-1 to start as the only member" in world.condition("Progressing")["message"]
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
@@ -362,7 +367,10 @@ async def test_a_restore_that_waits_for_its_image_goes_on_though_the_stateful_se
     source = {"pvc": {"claimName": "backups", "path": "demo.snapshot"}}
     world = World(21, spec={"bootstrap": {"restore": {"source": source}}})
     pull = {"waiting": {"reason": "ImagePullBackOff"}}
-    status = {"phase": "Pending", "containerStatuses": [{"name": names.CONTAINER, "state": pull}]}
+    status = {
+        "phase": "Pending",
+        "containerStatuses": [{"name": names.CONTAINER, "image": "x:1", "state": pull}],
+    }
     while world.kube.find(STATEFUL_SETS, NAMESPACE, NAME) is None:
         await world.operator_pass()
     scale_stateful_set(world, 3)
@@ -371,6 +379,7 @@ async def test_a_restore_that_waits_for_its_image_goes_on_though_the_stateful_se
         world.kube.update(PODS, pod, lambda one: one.update(status=status))
     for _ in range(5):
         await world.operator_pass()
+    assert "ImagePullBackOff: x:1" in world.condition("Ready")["message"]
     await world.settle()
 
 
@@ -481,8 +490,25 @@ async def test_an_unknown_storage_class_is_named() -> None:
     expected = 'data-demo-0 is Pending: storageclass.storage.k8s.io "fst" not found'
     assert expected in world.condition("StorageReady")["message"]
     assert 'storageclass.storage.k8s.io "fst" not found' in world.condition("Ready")["message"]
+    ours = (
+        one for one in world.kube.all(EVENTS, NAMESPACE) if one["involvedObject"].get("kind") == "KVCluster"
+    )
+    [warning] = (one for one in ours if one["type"] == "Warning")
+    assert warning["message"].endswith("kubectl get storageclass")
     world.missing_classes.clear()
     await world.settle()
+
+
+async def test_an_invalid_spec_does_not_hide_that_writes_are_refused() -> None:
+    world = await settled()
+    degraded = {"type": "Degraded", "status": "True", "reason": "OutOfSpace", "message": ""}
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"].update(conditions=[degraded]))
+    world.change_spec({"config": {"quota": "-1"}})
+    await turns(world, 2)
+    assert [world.condition(kind)["reason"] for kind in ("Ready", "Degraded")] == [
+        "SpecInvalid",
+        "OutOfSpace",
+    ]
 
 
 async def test_a_quota_that_refuses_the_third_volume_is_named() -> None:

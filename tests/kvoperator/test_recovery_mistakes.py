@@ -240,19 +240,30 @@ async def test_a_member_that_is_evicted_while_another_one_restarts_degrades_the_
         assert world.condition("Degraded")["message"] == "demo-1 is Unhealthy"
 
 
-async def test_a_member_on_a_lost_node_is_refused_while_another_one_answers() -> None:
+@pytest.mark.parametrize("why", ["its node doesn't report", "it doesn't answer"])
+async def test_a_silent_member_is_refused_while_another_one_answers(why: str) -> None:
     world = await healthy()
     await world.lose(0, 1)
-    status = {"phase": "Running", "conditions": on_lost_node(world.now_s)}
+    status = {"phase": "Running", "conditions": on_lost_node(world.now_s) if "node" in why else []}
     world.kube.update(PODS, world.get(PODS, "demo-1"), lambda one: one.update(status=status))
     world.recover_from(1)
     await world.turns(3)
     assert "operation" not in world.status()
     [event] = (event for event in world.kube.all(EVENTS, NAMESPACE) if event["reason"] == "RequestRefused")
-    assert "its node doesn't report" in event["message"]
+    assert why in event["message"]
 
 
-async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node() -> None:
+async def test_an_event_and_the_status_tell_that_a_recovery_has_begun() -> None:
+    world = await healthy()
+    await world.lose(0, 1)
+    world.recover_from(2)
+    await world.reach("StopPod")
+    assert "RequestAccepted" in [event["reason"] for event in world.kube.all(EVENTS, NAMESPACE)]
+    assert world.condition("Ready")["message"].endswith("A recovery from demo-2 is under way")
+
+
+@pytest.mark.parametrize("gets_room", [False, True], ids=["to the end", "until the operator deletes a claim"])
+async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node(gets_room: bool) -> None:
     world = await healthy()
     await world.lose(0, 1)
     world.recover_from(2)
@@ -266,6 +277,10 @@ async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node() -> No
         pods = sorted(world.kube.all(PODS, NAMESPACE), key=lambda one: one["metadata"]["name"])
         uids = [one["metadata"]["uid"] for one in pods]
         queue[:] = dict.fromkeys(uid for uid in queue + uids if uid in uids)
+        if gets_room and any(
+            "deletionTimestamp" in one["metadata"] for one in world.kube.all(CLAIMS, NAMESPACE)
+        ):
+            world.run_kubelet = run_kubelet  # type: ignore[method-assign]
         if pod["metadata"]["uid"] == queue[0] or "deletionTimestamp" in pod["metadata"]:
             run_kubelet(pod)
         else:
@@ -273,6 +288,6 @@ async def test_a_recovery_finishes_if_only_one_pod_fits_on_the_last_node() -> No
 
     world.run_kubelet = run_first_pod  # type: ignore[method-assign]
     await world.turns(5 * PASSES, seconds=3)
-    assert world.status()["operation"]["type"] != "Recover", world.describe()
+    assert world.status().get("operation", {}).get("type") != "Recover", world.describe()
     world.run_kubelet = run_kubelet  # type: ignore[method-assign]
     await world.settle()

@@ -185,6 +185,8 @@ class S3Place:
         with _translated(f"{self._name} can't be written"):
             # Start the upload before streaming, so that a missing bucket or a wrong key fails early.
             created = self._client.create_multipart_upload(Bucket=self._bucket, Key=self._key)
+        if "UploadId" not in created:
+            raise AgentError(f"{self._name} can't be written: the store doesn't support multipart uploads")
         return _S3Upload(self._client, self._bucket, self._key, created["UploadId"])
 
     def pieces(self) -> Iterator[bytes]:

@@ -139,18 +139,23 @@ def _pod_message(
         if ended is not None and ended.code != 0:
             return f"init container {init.get('name')} failed: {ended.message or ended.code}"[:256]
         if waiting.get("reason") not in (None, "PodInitializing"):
-            return f"init container {init.get('name')}: {waiting['reason']}"[:256]
+            return f"init container {init.get('name')}: {_why_waiting(init)}"[:256]
     state = container.get("state") or {}
     ended = container_exit(container)
     if "running" not in state and ended is not None and ended.code != 0:
         return f"exited with {ended.code}: {ended.message}".strip(": ")[:256]
     waiting = state.get("waiting") or {}
     if waiting.get("reason") not in (None, "PodInitializing", "ContainerCreating"):
-        return str(waiting["reason"])
+        return _why_waiting(container)[:256]
     for init in status.get("initContainerStatuses") or ():
         if "running" in (init.get("state") or {}) and "running" not in state:
             return f"init container {init.get('name')} is running"
     return ""
+
+
+def _why_waiting(container: Mapping[str, Any]) -> str:
+    reason = str(container["state"]["waiting"]["reason"])
+    return f"{reason}: {container['image']}" if "Image" in reason and container.get("image") else reason
 
 
 def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:

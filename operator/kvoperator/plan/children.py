@@ -178,9 +178,12 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
 def _foreign_volumes(observed: Observed, foreign: Sequence[ObservedClaim]) -> str:
     marked = sorted(foreign, key=lambda claim: claim.cluster_id is None)
     former = next((one for claim in marked if (one := _former_cluster(claim))), "unknown")
-    claims = " ".join(claim.name for claim in foreign if _is_of(claim, former))
+    left = [claim for claim in foreign if _is_of(claim, former)]
+    claims = " ".join(claim.name for claim in left)
+    is_unused = all(claim.phase == "Pending" and claim.cluster_id is None for claim in left)
+    what = f"{claims}, which has no volume so far" if is_unused else f"data in {claims}"
     return (
-        f"an earlier cluster of this name has left data in {claims}. To continue with it: kubectl annotate "
+        f"an earlier cluster of this name has left {what}. To continue with it: kubectl annotate "
         f"kvcluster {observed.name} {names.ANNOTATION_ADOPT_VOLUMES}={former} -n {observed.namespace}. "
         f"To delete it and begin without data: kubectl delete pvc {claims} -n {observed.namespace}"
     )

@@ -45,10 +45,8 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
         if pod.waiting_reason == "ContainerCreating" and pod.last_exit is not None:
             is_stuck = False  # its node has restarted, and the member comes back by itself
         if is_stuck and context.is_outdated(pod):
-            action = DeletePod(
-                name=pod.name, uid=pod.uid, why=f"stuck in {pod.waiting_reason} with an outdated spec"
-            )
-            return act(action, f"replacing stuck pod {pod.name}")
+            why = f"its spec is outdated, and its member doesn't run ({pod.waiting_reason})"
+            return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
     return None
 
 

@@ -140,8 +140,11 @@ def take_recover_request(context: Context) -> Decision | None:
     if claim is None or claim.is_terminating or not is_own:
         return refuse(context, request, "it has no volume")
     applied, pod = _applied(context), context.observed.pod(ordinal)
-    if applied and ordinal not in applied and pod is not None and pod.is_node_lost:
-        problem = "its node doesn't report. Start that node, or choose a member that answers"
+    is_node_lost = pod is not None and pod.is_node_lost
+    # During a recovery, the members that were given up refuse to start, so they can't answer.
+    if applied and ordinal not in applied and (begun is None or is_node_lost):
+        problem = "its node doesn't report" if is_node_lost else "it doesn't answer, and may lack writes"
+        problem += ". Bring it back, or choose a member that answers"
         return refuse(context, request, f"{problem}. {_applied_text(context)}")
     if ahead := [n for n in applied if ordinal in applied and applied[n] > applied[ordinal]]:
         advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
@@ -155,10 +158,10 @@ def take_recover_request(context: Context) -> Decision | None:
 def recovery_hint(context: Context) -> str:
     """Sentences to append to a message about a lost quorum: what to check, and how to recover."""
     operation, leaderless = context.operation, _leaderless(context)
+    if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
+        return f". A recovery from {context.pod_name(operation.ordinal)} is under way"
     # Pods that were just stopped or scaled down may be on their way back.
     if context.unavailable_s < START_S:
-        return ""
-    if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
         return ""
     applied = _applied(context)
     best = max(applied, key=lambda n: (applied[n], not _loses_volume(context, n)), default=None)

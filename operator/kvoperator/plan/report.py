@@ -26,6 +26,7 @@ from kvoperator.plan.view import Health
 __all__ = ["report", "report_invalid", "with_refusal"]
 
 _RECONCILED = "Reconciled"
+_OUT_OF_SPACE = "OutOfSpace"
 # Reasons to wait that only a person can resolve. They make the cluster Degraded.
 _BLOCKED = frozenset(
     {
@@ -87,11 +88,13 @@ def _version(observed: Observed) -> str:
 def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterStatus:
     """The previous status with the spec's error in its conditions."""
     status, generation = observed.status, observed.generation
-    invalid = (
+    invalid = [
         condition(ConditionType.SPEC_INVALID, True, "SpecInvalid", message, generation=generation),
-        condition(ConditionType.DEGRADED, True, "SpecInvalid", message, generation=generation),
         condition(ConditionType.READY, False, "SpecInvalid", message, generation=generation),
-    )
+    ]
+    # The spec may be a failed attempt to make room, and then writes are still refused.
+    if not any(one.reason == _OUT_OF_SPACE for one in status.conditions):
+        invalid.append(condition(ConditionType.DEGRADED, True, "SpecInvalid", message, generation=generation))
     kept = [one for one in status.conditions if one.type not in {one.type for one in invalid}]
     operation = status.operation
     return ClusterStatus(
@@ -268,7 +271,7 @@ def _degraded(context: Context, decision: Decision, *, is_late: bool) -> Conditi
             "writes are refused: a member's quota or disk is used up. Delete keys and compact, or raise "
             "config.quota and storage.size. Once there is room, writes are accepted again"
         )
-        return condition(ConditionType.DEGRADED, True, "OutOfSpace", message, generation=generation)
+        return condition(ConditionType.DEGRADED, True, _OUT_OF_SPACE, message, generation=generation)
     lost = faults(context)
     if lost:
         message = "; ".join(f"{context.pod_name(fault.ordinal)}: {fault.why}" for fault in lost)
@@ -347,7 +350,8 @@ def _storage(context: Context, decision: Decision) -> Condition:
             return condition(kind, False, "Terminating", message, generation=generation)
         if claim.phase != "Bound":
             message = f"volume claim {claim.name} is {claim.phase}" + (claim.warning and f": {claim.warning}")
-            return condition(kind, False, "Pending", _with_advice(observed, message), generation=generation)
+            reason = "ProvisioningFailed" if claim.warning else "Pending"
+            return condition(kind, False, reason, _with_advice(observed, message), generation=generation)
     for claim in context.own_claims:
         if (claim.capacity_bytes or claim.requested_bytes) < context.spec.storage_bytes:
             return _growing(context, claim)

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.usefixtures("settled")
 
 SETTLE_TIMEOUT_S = 240
 API_SERVER_AWAY_S = 120
+LOST_NODE_S = 300
 
 
 @pytest.fixture
@@ -144,6 +145,33 @@ def test_each_node_can_be_stopped_in_turn(
     assert demo.member_ids() == members
 
 
+def test_a_member_on_a_lost_node_is_replaced_after_the_timeout_and_no_sooner(
+    demo: Cluster, faults: Faults, safe_node: str, writer: Writer, checked: None, timeline: Timeline
+):
+    members = demo.member_ids()
+    nodes = {name: pod["spec"]["nodeName"] for name, pod in demo.pods().items()}
+    victim = next(
+        name for name, node in nodes.items() if node != safe_node and [*nodes.values()].count(node) == 1
+    )
+    demo.kubernetes.patch("kvcluster", "demo", {"spec": {"repair": {"lostNodeTimeoutSeconds": LOST_NODE_S}}})
+    with timeline.step(f"{nodes[victim]} lost, {victim} replaced") as step_notes:
+        stopped_s = time.monotonic()
+        faults.stop_node(nodes[victim])
+        eventually(
+            f"{victim} was removed", lambda: members[victim] not in listed_ids(demo), LOST_NODE_S + 120
+        )
+        assert time.monotonic() - stopped_s >= LOST_NODE_S
+        demo.wait_settled(3, SETTLE_TIMEOUT_S)
+        step_notes.append(notes(writer))
+    replaced = demo.member_ids()
+    assert set(members.values()) - set(replaced.values()) == {members[victim]}
+    demo.kubernetes.patch("kvcluster", "demo", {"spec": {"repair": None}})
+    faults.start_node(nodes[victim])
+    eventually("the node is ready", lambda: is_node_ready(demo, nodes[victim]), 90)
+    demo.wait_settled(3, SETTLE_TIMEOUT_S)
+    assert demo.member_ids() == replaced
+
+
 def test_a_lost_quorum_is_only_recovered_on_request(demo: Cluster, writer: Writer, timeline: Timeline):
     writer.assert_writes()
     leader, members = demo.leader(), demo.member_ids()
@@ -203,6 +231,11 @@ def test_a_restart_of_all_nodes_loses_no_writes(
 
 def ids(cluster: Cluster) -> set[str]:
     return set(cluster.member_ids().values())
+
+
+def listed_ids(cluster: Cluster) -> set[str]:
+    """The IDs in the status. Unlike the Service, this works while a node has just failed."""
+    return {member.get("id") for member in cluster.resource()["status"]["members"]}
 
 
 def is_node_ready(cluster: Cluster, name: str) -> bool:
