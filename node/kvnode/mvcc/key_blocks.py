@@ -338,7 +338,7 @@ def _record(block: bytes, position: int) -> int:
 
 
 def _key(block: bytes, position: int, limit_bytes: int = 1 << 32) -> bytes:
-    """Return a key, or its start.  To compare it with another key, one byte more than that has is enough."""
+    """Return a key, cut to ``limit_bytes``.  To compare it with a key of n bytes, n + 1 are enough."""
     at = _record(block, position)
     key_at = at + _HEAD_BYTES
     return block[key_at : key_at + min(_uint32(block, at + _LENGTH_OFFSET), limit_bytes)]

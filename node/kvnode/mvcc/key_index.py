@@ -23,7 +23,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
 from heapq import merge
 from itertools import repeat
-from operator import itemgetter
 from typing import Final, TypeAlias
 
 from sortedcontainers import SortedList
@@ -58,6 +57,8 @@ FLIPS_KEPT: Final = 16_384
 FLIP_KEY_BYTES: Final = 1024
 #: Looking at a key takes as long as copying this many bytes.
 KEY_COST_BYTES: Final = 1024
+#: Looking at a key takes about as long as copying this many numbers of a history.
+_KEY_COST_NUMBERS: Final = 4
 
 
 class KeyIndex:
@@ -102,7 +103,7 @@ class KeyIndex:
             if previous:
                 self._histories[key] = _history([version, create_revision, previous, packed])
                 return create_revision, version, previous
-            self._flips.append((main, key[:FLIP_KEY_BYTES], 1))
+            self._record_flip(main, key, 1)
             return main, 1, NO_REVISION
         previous = entry[-1]
         if previous & 1:
@@ -111,7 +112,7 @@ class KeyIndex:
             self._append(key, entry, packed)
             self._dead.remove(key)
             self._live.add(key, _HAS_HISTORY)
-            self._flips.append((main, key[:FLIP_KEY_BYTES], 1))
+            self._record_flip(main, key, 1)
             return main, 1, NO_REVISION
         version = entry[0] + 1
         entry[0] = version
@@ -132,7 +133,7 @@ class KeyIndex:
             self._append(key, entry, packed)
         self._live.remove(key)
         self._dead.add(key)
-        self._flips.append((main, key[:FLIP_KEY_BYTES], -1))
+        self._record_flip(main, key, -1)
         return previous
 
     # Reads at the current revision.
@@ -149,17 +150,12 @@ class KeyIndex:
         packed = entry[-1]
         return (0, 0, 0) if packed & 1 else (packed, entry[1], entry[0])
 
-    def keys(self, start: bytes, stop: bytes | None) -> Iterator[bytes]:
-        """Yield the live keys with ``start <= key < stop``; ``stop`` None means no upper bound.
-
-        The index must not change while the iterator is in use.
-        """
-        return map(itemgetter(0), self._live.items(start, stop))
-
     def versions(
         self, start: bytes, stop: bytes | None, *, reverse: bool = False, room_bytes: int = sys.maxsize
     ) -> Iterator[tuple[bytes, int]]:
-        """Yield (key, version) for the live keys of the range.
+        """Yield (key, version) for the live keys with ``start <= key < stop``.
+
+        ``stop`` None means no upper bound.  The index must not change while the iterator is in use.
 
         Raises:
             LongResponseError: the keys so far, each with ``KEY_COST_BYTES``, exceed ``room_bytes``.
@@ -322,15 +318,15 @@ class KeyIndex:
         stop: bytes | None = None
         size = 0
         for key in self._dead.irange(start):
-            size += len(histories[key]) + len(key) // 256
-            if dead and size > 4 * limit:
+            size += len(histories[key]) + len(key) * _KEY_COST_NUMBERS // KEY_COST_BYTES
+            if dead and size > _KEY_COST_NUMBERS * limit:
                 stop = key
                 break
             dead.append(key)
         seen = 0
         for block in self._live.blocks(start, stop):
             items = items_of(block, 0, block[0])
-            if seen >= limit or len(numbers) > 4 * limit:
+            if seen >= limit or len(numbers) > _KEY_COST_NUMBERS * limit:
                 stop = items[0][0]
                 break
             blocks.append(block)
@@ -412,7 +408,8 @@ class KeyIndex:
         else:
             live.extend(self._restored())
         self._flips.clear()
-        self._flips.extend([(main, key[:FLIP_KEY_BYTES], step) for main, key, step in flips])
+        for main, key, step in flips:
+            self._record_flip(main, key, step)
         self._flips_complete_since = flips_complete_since
 
     def _restored(self) -> Iterator[tuple[bytes, Facts]]:
@@ -435,6 +432,9 @@ class KeyIndex:
             else:
                 yield key, facts
         self._restoring = {}
+
+    def _record_flip(self, main: int, key: bytes, step: int) -> None:
+        self._flips.append((main, key[:FLIP_KEY_BYTES], step))
 
     def _add(self, key: bytes, facts: Facts) -> Facts:
         """Add a key with one version, unless it is live.  Returns the facts that were known."""
