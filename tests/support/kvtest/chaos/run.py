@@ -35,7 +35,8 @@ class Settings:
     members: int
     seed: int
     directory: Path
-    disk_mib: int = 512
+    disk_mib: int = 1280
+    """The state reaches 350 MiB, and a member that receives a snapshot needs room for two."""
     pause_s: float = 0.08
     """Longest pause between two calls of a client."""
     kinds: tuple[str, ...] = tuple(FAULTS)
