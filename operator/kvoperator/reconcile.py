@@ -569,7 +569,7 @@ def _target(spec: ClusterSpec, observed: Observed) -> Target:
 
 
 def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Event]:
-    """An Event for each condition that has a new status, or a new reason to worry."""
+    """An Event for each condition whose status has changed, or that is still bad for another reason."""
     old = {one.get("type"): one for one in before.get("conditions") or ()}
     events = []
     for condition in status.conditions:
@@ -580,7 +580,7 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Eve
             ConditionType.STORAGE_READY,
         )
         is_good = condition.status == (ConditionStatus.TRUE if is_good_when else ConditionStatus.FALSE)
-        # These reasons are normal in a cluster's first seconds.
+        # These reasons are normal while a cluster or a member is being created.
         is_warning = not is_good and condition.reason not in ("Bootstrapping", "Pending")
         last = old.get(condition.type, {})
         if is_good and not last:

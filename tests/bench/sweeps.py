@@ -732,7 +732,7 @@ async def while_working(
             figures[f"{name}_failed"] = prober.failed_count
             figures[f"{name}_put_p99_ms"] = result.quantile_s(0.99) * 1e3
             figures[f"{name}_put_max_ms"] = result.quantile_s(1.0) * 1e3
-            # With a large store, each work takes minutes.
+            # Print each result at once: with a large store, each takes minutes.
             print(
                 *(f"{key} {value:.0f}" for key, value in figures.items() if key.startswith(name)), flush=True
             )

@@ -499,6 +499,18 @@ async def test_an_unknown_storage_class_is_named() -> None:
     await world.settle()
 
 
+async def test_a_claim_that_was_never_bound_is_not_called_data() -> None:
+    world = World(5, spec={"storage": {"size": "1Gi", "storageClassName": "fst"}})
+    world.missing_classes = {"fst"}
+    await turns(world, 10)
+    old = the_cluster(world)
+    world.kube.remove(CLUSTERS, old)
+    again = {key: old[key] for key in ("apiVersion", "kind", "spec")}
+    world.kube.put(CLUSTERS, again | {"metadata": {"name": NAME, "namespace": NAMESPACE}})
+    await turns(world, 10)
+    assert "not bound to a volume: data-demo-0" in world.condition("Ready")["message"]
+
+
 async def test_an_invalid_spec_does_not_hide_that_writes_are_refused() -> None:
     world = await settled()
     degraded = {"type": "Degraded", "status": "True", "reason": "OutOfSpace", "message": ""}

@@ -426,7 +426,7 @@ async def test_a_replacement_that_the_quorum_does_not_allow_in_time_is_refused()
         world.run_controllers()
         await world.operator_pass()
     assert refusals(world) == [
-        "kvcluster.dev/replace-member=demo-1 is refused: for 600 s, too few other members were healthy"
+        "kvcluster.dev/replace-member=demo-1 timed out: for 600 s, too few other members were healthy"
     ]
 
 

@@ -186,7 +186,10 @@ class S3Place:
             # Start the upload before streaming, so that a missing bucket or a wrong key fails early.
             created = self._client.create_multipart_upload(Bucket=self._bucket, Key=self._key)
         if "UploadId" not in created:
-            raise AgentError(f"{self._name} can't be written: the store doesn't support multipart uploads")
+            raise AgentError(
+                f"{self._name} can't be written: the answer has no upload ID. Check that the endpoint is an "
+                "S3 API with multipart uploads"
+            )
         return _S3Upload(self._client, self._bucket, self._key, created["UploadId"])
 
     def pieces(self) -> Iterator[bytes]:

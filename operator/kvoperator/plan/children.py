@@ -180,12 +180,13 @@ def _foreign_volumes(observed: Observed, foreign: Sequence[ObservedClaim]) -> st
     former = next((one for claim in marked if (one := _former_cluster(claim))), "unknown")
     left = [claim for claim in foreign if _is_of(claim, former)]
     claims = " ".join(claim.name for claim in left)
-    is_unused = all(claim.phase == "Pending" and claim.cluster_id is None for claim in left)
-    what = f"{claims}, which has no volume so far" if is_unused else f"data in {claims}"
+    # An unbound claim may still get data, for example from a backup that is being restored.
+    is_unbound = all(claim.phase == "Pending" and claim.cluster_id is None for claim in left)
+    what = f"volume claims that are not bound to a volume: {claims}" if is_unbound else f"data in {claims}"
     return (
-        f"an earlier cluster of this name has left {what}. To continue with it: kubectl annotate "
-        f"kvcluster {observed.name} {names.ANNOTATION_ADOPT_VOLUMES}={former} -n {observed.namespace}. "
-        f"To delete it and begin without data: kubectl delete pvc {claims} -n {observed.namespace}"
+        f"an earlier cluster of this name has left {what}. To continue with that cluster: kubectl "
+        f"annotate kvcluster {observed.name} {names.ANNOTATION_ADOPT_VOLUMES}={former} "
+        f"-n {observed.namespace}. To begin without data: kubectl delete pvc {claims} -n {observed.namespace}"
     )
 
 

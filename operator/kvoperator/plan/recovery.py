@@ -139,20 +139,28 @@ def take_recover_request(context: Context) -> Decision | None:
     )
     if claim is None or claim.is_terminating or not is_own:
         return refuse(context, request, "it has no volume")
-    applied, pod = _applied(context), context.observed.pod(ordinal)
-    is_node_lost = pod is not None and pod.is_node_lost
-    # During a recovery, the members that were given up refuse to start, so they can't answer.
-    if applied and ordinal not in applied and (begun is None or is_node_lost):
-        problem = "its node doesn't report" if is_node_lost else "it doesn't answer, and may lack writes"
-        problem += ". Bring it back, or choose a member that answers"
-        return refuse(context, request, f"{problem}. {_applied_text(context)}")
-    if ahead := [n for n in applied if ordinal in applied and applied[n] > applied[ordinal]]:
-        advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
-        advice.append("To recover from this member anyway, first stop the members that are ahead of it")
-        return refuse(
-            context, request, ". ".join([f"it could lose writes. {_applied_text(context)}", *advice])
-        )
+    if risk := _risk_of_choice(context, ordinal, was_given_up=ordinal in given_up):
+        return refuse(context, request, risk)
     return accept(context, request, ordinal, reason=_REASON)
+
+
+def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> str:
+    """Why another member that answers may be the better one to recover from; empty if there is none."""
+    applied, pod = _applied(context), context.observed.pod(ordinal)
+    ahead = [n for n, index in applied.items() if index > applied.get(ordinal, -1)]
+    if ordinal in applied:
+        problem = "it could lose writes"
+    elif pod is not None and pod.is_node_lost:
+        problem = "its node doesn't report. Start that node, or choose a member that answers"
+    elif was_given_up:
+        return ""  # it refuses to start until it is chosen, so it can't answer
+    else:
+        problem = "it doesn't answer, and may lack writes. Start it, or choose a member that answers"
+    if not ahead:
+        return ""
+    advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
+    anyway = f"To recover from this member anyway, first stop {', '.join(map(context.pod_name, ahead))}"
+    return ". ".join([problem, _applied_text(context), *advice, anyway])
 
 
 def recovery_hint(context: Context) -> str:

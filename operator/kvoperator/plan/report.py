@@ -92,9 +92,14 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         condition(ConditionType.SPEC_INVALID, True, "SpecInvalid", message, generation=generation),
         condition(ConditionType.READY, False, "SpecInvalid", message, generation=generation),
     ]
-    # The spec may be a failed attempt to make room, and then writes are still refused.
-    if not any(one.reason == _OUT_OF_SPACE for one in status.conditions):
-        invalid.append(condition(ConditionType.DEGRADED, True, "SpecInvalid", message, generation=generation))
+    reason = "SpecInvalid"
+    # Keep OutOfSpace visible: raising config.quota above storage.size makes the spec invalid, but no room.
+    if any(one.reason == _OUT_OF_SPACE for one in status.conditions):
+        reason, message = (
+            _OUT_OF_SPACE,
+            f"at the last check, writes were refused. Correct the spec: {message}",
+        )
+    invalid.append(condition(ConditionType.DEGRADED, True, reason, message, generation=generation))
     kept = [one for one in status.conditions if one.type not in {one.type for one in invalid}]
     operation = status.operation
     return ClusterStatus(
@@ -350,7 +355,7 @@ def _storage(context: Context, decision: Decision) -> Condition:
             return condition(kind, False, "Terminating", message, generation=generation)
         if claim.phase != "Bound":
             message = f"volume claim {claim.name} is {claim.phase}" + (claim.warning and f": {claim.warning}")
-            reason = "ProvisioningFailed" if claim.warning else "Pending"
+            reason = "ProvisioningFailed" if claim.warning else claim.phase
             return condition(kind, False, reason, _with_advice(observed, message), generation=generation)
     for claim in context.own_claims:
         if (claim.capacity_bytes or claim.requested_bytes) < context.spec.storage_bytes:

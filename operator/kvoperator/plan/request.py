@@ -95,7 +95,7 @@ def give_up(context: Context, annotation: str, operation: Operation) -> Decision
     """Drop an accepted request that the members didn't allow in time, and tell the user."""
     waited_s = operation.deadline_s - operation.started_s
     message = (
-        f"{annotation}={context.pod_name(operation.ordinal)} is refused: for {waited_s:.0f} s, too few other "
+        f"{annotation}={context.pod_name(operation.ordinal)} timed out: for {waited_s:.0f} s, too few other "
         "members were healthy"
     )
     return act(ConsumeAnnotation(name=annotation, value=None, refusal=message), message, operation=None)

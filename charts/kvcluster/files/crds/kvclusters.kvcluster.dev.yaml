@@ -322,7 +322,8 @@ spec:
                     quota:
                       description: >-
                         Amount of data at which the cluster begins to refuse writes, such as 8Gi. The default is 2Gi.
-                        It must not exceed storage.size.
+                        It must not exceed storage.size. Keep it below half of that, so that a member that is behind has
+                        room to receive a snapshot.
                       maxLength: 32
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
