@@ -90,6 +90,8 @@ _REPORTED_CONDITIONS: Final = (
     ConditionType.SPEC_INVALID,
     ConditionType.STORAGE_READY,
 )
+_NORMAL_REASONS: Final = ("Bootstrapping", "Pending", "Resizing", "Terminating")
+"""These occur whenever members or volumes are added, enlarged or removed, so they cause no warning."""
 
 
 class Guard(Protocol):
@@ -580,8 +582,7 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Eve
             ConditionType.STORAGE_READY,
         )
         is_good = condition.status == (ConditionStatus.TRUE if is_good_when else ConditionStatus.FALSE)
-        # These reasons are normal while a cluster or a member is being created.
-        is_warning = not is_good and condition.reason not in ("Bootstrapping", "Pending")
+        is_warning = not is_good and condition.reason not in _NORMAL_REASONS
         last = old.get(condition.type, {})
         if is_good and not last:
             continue

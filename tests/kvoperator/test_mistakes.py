@@ -1,5 +1,6 @@
 """Manual changes to a healthy cluster. The operator must correct them without losing data."""
 
+import json
 from copy import deepcopy
 from math import inf
 from typing import Any
@@ -230,7 +231,7 @@ async def test_a_backup_with_one_volume_of_three_can_be_recovered_from() -> None
     world.kube.put(CLUSTERS, {**{k: old[k] for k in ("apiVersion", "kind", "spec")}, "metadata": restored})
     await turns(world, 100)
     message = world.condition("Ready")["message"]
-    assert message.startswith("1 of 3 members run; 2 are needed. Applied log entries: ")
+    assert "2 are needed; demo-0: exited with 1; demo-2: exited with 1. Applied log entries: " in message
     assert "recover-from=demo-1" in message
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await turns(world, 3)
@@ -511,6 +512,16 @@ async def test_a_claim_that_was_never_bound_is_not_called_data() -> None:
     assert "not bound to a volume: data-demo-0" in world.condition("Ready")["message"]
 
 
+async def test_a_cluster_without_pods_is_not_available_while_its_spec_is_invalid() -> None:
+    world = await settled()
+    world.change_spec({"config": {"quota": "-1"}})
+    await turns(world, 2)
+    assert world.condition("Available")["status"] == "True"
+    scale_stateful_set(world, 0)
+    await turns(world, 10)
+    assert world.condition("Available")["status"] == "False"
+
+
 async def test_an_invalid_spec_does_not_hide_that_writes_are_refused() -> None:
     world = await settled()
     degraded = {"type": "Degraded", "status": "True", "reason": "OutOfSpace", "message": ""}
@@ -534,22 +545,23 @@ async def test_a_quota_that_refuses_the_third_volume_is_named() -> None:
     assert world.condition("StorageReady")["status"] == "True"
 
 
-async def test_a_volume_size_that_is_not_available_is_named_and_can_be_reverted() -> None:
+@pytest.mark.parametrize("config", [{}, {"quota": "8Gi"}], ids=["alone", "with a larger quota"])
+async def test_a_volume_size_that_is_not_available_is_named_and_can_be_reverted(config: Manifest) -> None:
     world = await settled()
     before, pods = identities(world), pod_uids(world)
     world.max_bytes = 2**40
-    world.change_spec({"storage": {"size": "100Ti"}})
+    world.change_spec({"storage": {"size": "100Ti"}, "config": config})
     await turns(world, 30)
     message = world.condition("StorageReady")["message"]
     assert "can't grow from 1Gi to 100Ti: 100Ti is more than the disk array has" in message
-    assert """-p '{"spec": {"storage": {"size": "1Gi"}}}'""" in message
-    world.change_spec({"storage": {"size": "1Gi"}})
+    world.change_spec(json.loads(message.partition(" -p ")[2].strip("'"))["spec"])
     await turns(world, 30)
     assert world.condition("StorageReady")["status"] == "True"
     workload = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)
     assert workload is not None
     assert size_of_new_volumes(workload) == "1Gi"
-    assert (identities(world), pod_uids(world)) == (before, pods)
+    assert identities(world) == before
+    assert config or pod_uids(world) == pods
 
 
 async def test_a_storage_class_that_forbids_growth_is_reported_and_forgotten_with_the_cluster() -> None:

@@ -99,7 +99,8 @@ class Context:
         """For messages: a request to the operator that names a member. None gives a placeholder."""
         member = "<pod>" if ordinal is None else self.pod_name(ordinal)
         observed = self.observed
-        return f"kubectl annotate kvcluster {observed.name} {annotation}={member} -n {observed.namespace}"
+        request = f"{annotation}={member}"
+        return f"kubectl annotate kvcluster {observed.name} {request} -n {observed.namespace} --overwrite"
 
     def wait_for_deletion(self, claim: ObservedClaim) -> str:
         """For messages. Any pod can hold up the deletion, such as one that makes backups."""

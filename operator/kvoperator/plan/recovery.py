@@ -27,6 +27,7 @@ from kvoperator.plan.decision import (
 )
 from kvoperator.plan.membership import scale_to
 from kvoperator.plan.quorum import quorum_of, tolerates_restart
+from kvoperator.plan.repair import fault_of
 from kvoperator.plan.request import accept, refuse, request_of, under_way
 from kvoperator.plan.view import Health
 
@@ -154,13 +155,17 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
         problem = "its node doesn't report. Start that node, or choose a member that answers"
     elif was_given_up:
         return ""  # it refuses to start until it is chosen, so it can't answer
+    elif fault := fault_of(pod):
+        problem = fault.why
     else:
         problem = "it doesn't answer, and may lack writes. Start it, or choose a member that answers"
     if not ahead:
         return ""
     advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
-    anyway = f"To recover from this member anyway, first stop {', '.join(map(context.pod_name, ahead))}"
-    return ". ".join([problem, _applied_text(context), *advice, anyway])
+    if ordinal in applied:
+        others = ", ".join(map(context.pod_name, ahead))
+        advice.append(f"To recover from this member anyway, first switch off the nodes of {others}")
+    return ". ".join([problem, _applied_text(context), *advice])
 
 
 def recovery_hint(context: Context) -> str:

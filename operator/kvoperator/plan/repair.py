@@ -25,6 +25,7 @@ __all__ = [
     "Fault",
     "correct_peer_url",
     "discard_volume",
+    "fault_of",
     "faults",
     "move_leader_off",
     "repair",

@@ -1,5 +1,6 @@
 """The status after a pass: member counts, members, and conditions with their reasons."""
 
+import json
 import re
 from dataclasses import replace
 
@@ -13,7 +14,7 @@ from kvoperator.model.conditions import (
     condition,
     merge_conditions,
 )
-from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
+from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, OperationType, to_timestamp
 from kvoperator.plan.bootstrap import last_known_members
@@ -27,6 +28,8 @@ __all__ = ["report", "report_invalid", "with_refusal"]
 
 _RECONCILED = "Reconciled"
 _OUT_OF_SPACE = "OutOfSpace"
+# Leaves room in a message for the advice that follows the causes.
+_MAX_CAUSES_LENGTH = MAX_MESSAGE_LENGTH // 2
 # Reasons to wait that only a person can resolve. They make the cluster Degraded.
 _BLOCKED = frozenset(
     {
@@ -100,12 +103,18 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
             f"at the last check, writes were refused. Correct the spec: {message}",
         )
     invalid.append(condition(ConditionType.DEGRADED, True, reason, message, generation=generation))
+    ready = sum(pod.is_ready and not pod.is_terminating for pod in observed.pods)
+    if status.member_ids and ready < quorum_of(len(status.member_ids)):
+        problem = f"{ready} pods are ready, and the operator starts none while the spec is invalid"
+        invalid.append(
+            condition(ConditionType.AVAILABLE, False, "SpecInvalid", problem, generation=generation)
+        )
     kept = [one for one in status.conditions if one.type not in {one.type for one in invalid}]
     operation = status.operation
     return ClusterStatus(
         observed_generation=generation,
         replicas=len(observed.pods),
-        ready_replicas=sum(pod.is_ready and not pod.is_terminating for pod in observed.pods),
+        ready_replicas=ready,
         selector=names.selector_text(observed.name),
         conditions=merge_conditions(status.conditions, [*kept, *invalid], now_text=to_timestamp(now_s)),
         members=tuple(
@@ -220,23 +229,30 @@ def _available(context: Context, decision: Decision) -> Condition:
     known = len(observed.status.member_ids)
     pods = [pod for pod in observed.pods if pod.ordinal in observed.status.member_ids]
     running = sum(pod.is_running and not pod.is_node_lost for pod in pods)
-    nodes = "".join(f"; the node of {pod.name} is unreachable" for pod in pods if pod.is_node_lost)
+    causes = "".join(map(_why_stopped, pods))[:_MAX_CAUSES_LENGTH]
     if known and running < quorum_of(known):
         return condition(
             ConditionType.AVAILABLE,
             False,
             "QuorumLost",
-            f"{running} of {known} members run; {quorum_of(known)} are needed{nodes}{recovery_hint(context)}",
+            f"{running} of {known} members run; {quorum_of(known)} are needed{causes}"
+            + recovery_hint(context),
             generation=generation,
         )
     return condition(
         ConditionType.AVAILABLE,
         ConditionStatus.UNKNOWN,
         "Unreachable",
-        f"{running} of {known} members run, but no quorum of them answers{nodes}"
+        f"{running} of {known} members run, but no quorum of them answers{causes}"
         + (f": {observed.member_problem}" if observed.member_problem else recovery_hint(context)),
         generation=generation,
     )
+
+
+def _why_stopped(pod: ObservedPod) -> str:
+    if pod.is_node_lost:
+        return f"; the node of {pod.name} is unreachable"
+    return f"; {pod.name}: {pod.message.rstrip('.')}" if pod.message and not pod.is_running else ""
 
 
 def _progressing(
@@ -393,12 +409,15 @@ def _growing(context: Context, claim: ObservedClaim) -> Condition:
     if not problem:
         message = f"volume claim {claim.name} is growing to {context.spec.storage_size}"
         return condition(kind, False, "Resizing", message, generation=observed.generation)
-    size = quantity_text(claim.capacity_bytes or claim.requested_bytes)
+    size_bytes = claim.capacity_bytes or claim.requested_bytes
+    size = quantity_text(size_bytes)
+    patch = {"storage": {"size": size}}
+    if (context.spec.config.quota_bytes or 0) > size_bytes:
+        patch["config"] = {"quota": size}  # a larger one would make the spec invalid
     message = (
         f"volume claim {claim.name} can't grow from {size} to {context.spec.storage_size}: {problem}. "
         f"To keep the present size: kubectl patch kvcluster {observed.name} -n {observed.namespace} "
-        "--type=merge "
-        f"""-p '{{"spec": {{"storage": {{"size": "{size}"}}}}}}'"""
+        f"--type=merge -p '{json.dumps({'spec': patch})}'"
     )
     return condition(kind, False, "ResizeFailed", message, generation=observed.generation)
 

@@ -177,9 +177,11 @@ def test_a_lost_quorum_is_only_recovered_on_request(demo: Cluster, writer: Write
     leader, members = demo.leader(), demo.member_ids()
     lost = sorted(set(members) - {leader})
     with timeline.step("two of three volumes lost: nothing happens by itself") as step_notes:
+        demo.pause(True)  # or the operator would replace the first member before the second is lost
         for name in lost:
             demo.kubernetes.kubectl("delete", "pvc", f"data-{name}", "--wait=false")
-        demo.kubernetes.kubectl("delete", "pod", *lost, "--wait=false")
+        demo.kubernetes.kubectl("delete", "pod", *lost)
+        demo.pause(False)
         # This advice appears only after a minute without a quorum.
         advice = f"kvcluster.dev/recover-from={leader}"
         eventually("the status gives advice", lambda: advice in demo.condition("Available")["message"], 150)
