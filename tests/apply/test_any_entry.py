@@ -121,7 +121,8 @@ def test_a_command_that_fails_halfway_changes_nothing_and_the_others_are_applied
     assert isinstance(batch.fault.__cause__, ZeroDivisionError)
     assert {type(answer) for _, answer in batch.results} == {InternalError}
     assert len(batch.results) == 6
-    assert list(dict(machine.applier.store.index.versions(b"", None))) == [b"a", b"b", b"before", b"c", b"d"]
+    keys = [key for key, _ in machine.applier.store.index.versions(b"", None)]
+    assert keys == [b"a", b"b", b"before", b"c", b"d"]
     assert machine.put(b"e").header.revision == 7
     one_by_one = StateMachine()
     for entry in machine.log:

@@ -231,7 +231,8 @@ async def test_a_backup_with_one_volume_of_three_can_be_recovered_from() -> None
     world.kube.put(CLUSTERS, {**{k: old[k] for k in ("apiVersion", "kind", "spec")}, "metadata": restored})
     await turns(world, 100)
     message = world.condition("Ready")["message"]
-    assert "2 are needed; demo-0: exited with 1; demo-2: exited with 1. Applied log entries: " in message
+    causes = "demo-0: exited with 1; demo-2: exited with 1"
+    assert message.startswith(f"1 of 3 members run; 2 are needed; {causes}. Applied log entries: ")
     assert "recover-from=demo-1" in message
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await turns(world, 3)
@@ -554,7 +555,9 @@ async def test_a_volume_size_that_is_not_available_is_named_and_can_be_reverted(
     await turns(world, 30)
     message = world.condition("StorageReady")["message"]
     assert "can't grow from 1Gi to 100Ti: 100Ti is more than the disk array has" in message
-    world.change_spec(json.loads(message.partition(" -p ")[2].strip("'"))["spec"])
+    patch = json.loads(message.partition(" -p ")[2].strip("'"))["spec"]
+    assert patch == {"storage": {"size": "1Gi"}} | ({"config": {"quota": "1Gi"}} if config else {})
+    world.change_spec(patch)
     await turns(world, 30)
     assert world.condition("StorageReady")["status"] == "True"
     workload = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)

@@ -276,4 +276,5 @@ def test_a_copy_of_the_index_from_before_a_compaction_is_ignored() -> None:
     machine.put(b"b")
     machine.compact(machine.revision)  # deletes the tombstone of "a"
     machine.reopen(copy)
-    assert list(dict(machine.applier.store.index.versions(b"", None))) == [b"b"]
+    keys = [key for key, _ in machine.applier.store.index.versions(b"", None)]
+    assert keys == [b"b"]

@@ -131,7 +131,7 @@ def test_a_restored_cluster_has_the_old_keys_and_leases_but_a_new_identity(
     assert (applier.store.current_revision, applier.store.compact_revision) == (31, 5)
     assert result.revision == 31
     index = applier.store.index
-    assert list(dict(index.versions(b"", None))) == sorted(KEYS)
+    assert [key for key, _ in index.versions(b"", None)] == sorted(KEYS)
 
 
 def read_applied_of(data_dir: Path) -> tuple[int, int]:

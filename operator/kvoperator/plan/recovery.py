@@ -149,8 +149,13 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
     """Why another member that answers may be the better one to recover from; empty if there is none."""
     applied, pod = _applied(context), context.observed.pod(ordinal)
     ahead = [n for n, index in applied.items() if index > applied.get(ordinal, -1)]
+    if not ahead:
+        return ""
+    advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
     if ordinal in applied:
         problem = "it could lose writes"
+        others = ", ".join(map(context.pod_name, ahead))
+        advice.append(f"To recover from this member anyway, first switch off the nodes of {others}")
     elif pod is not None and pod.is_node_lost:
         problem = "its node doesn't report. Start that node, or choose a member that answers"
     elif was_given_up:
@@ -159,12 +164,6 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
         problem = fault.why
     else:
         problem = "it doesn't answer, and may lack writes. Start it, or choose a member that answers"
-    if not ahead:
-        return ""
-    advice = [_how_to_keep_volume(context, n) for n in ahead if _loses_volume(context, n)]
-    if ordinal in applied:
-        others = ", ".join(map(context.pod_name, ahead))
-        advice.append(f"To recover from this member anyway, first switch off the nodes of {others}")
     return ". ".join([problem, _applied_text(context), *advice])
 
 

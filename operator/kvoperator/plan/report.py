@@ -94,15 +94,8 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
     invalid = [
         condition(ConditionType.SPEC_INVALID, True, "SpecInvalid", message, generation=generation),
         condition(ConditionType.READY, False, "SpecInvalid", message, generation=generation),
+        _degraded_by_spec(observed, message),
     ]
-    reason = "SpecInvalid"
-    # Keep OutOfSpace visible: raising config.quota above storage.size makes the spec invalid, but no room.
-    if any(one.reason == _OUT_OF_SPACE for one in status.conditions):
-        reason, message = (
-            _OUT_OF_SPACE,
-            f"at the last check, writes were refused. Correct the spec: {message}",
-        )
-    invalid.append(condition(ConditionType.DEGRADED, True, reason, message, generation=generation))
     ready = sum(pod.is_ready and not pod.is_terminating for pod in observed.pods)
     if status.member_ids and ready < quorum_of(len(status.member_ids)):
         problem = f"{ready} pods are ready, and the operator starts none while the spec is invalid"
@@ -132,6 +125,15 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         operation=operation,
         operation_target=names.pod_name(observed.name, operation.ordinal) if operation is not None else "",
     )
+
+
+def _degraded_by_spec(observed: Observed, problem: str) -> Condition:
+    """Keep OutOfSpace visible, because an attempt to raise the quota can make the spec invalid."""
+    kind, generation = ConditionType.DEGRADED, observed.generation
+    if any(one.reason == _OUT_OF_SPACE for one in observed.status.conditions):
+        message = f"at the last check, writes were refused. Correct the spec: {problem}"
+        return condition(kind, True, _OUT_OF_SPACE, message, generation=generation)
+    return condition(kind, True, "SpecInvalid", problem, generation=generation)
 
 
 def with_refusal(

@@ -321,9 +321,9 @@ spec:
                   properties:
                     quota:
                       description: >-
-                        Amount of data at which the cluster begins to refuse writes, such as 8Gi. The default is 2Gi.
-                        It must not exceed storage.size. Keep it below half of that, so that a member that is behind has
-                        room to receive a snapshot.
+                        How much data the cluster can hold before it refuses writes, such as 4Gi. The default is 2Gi.
+                        It must not exceed storage.size. Keep it under half of storage.size, because a member that falls
+                        behind needs room for a snapshot.
                       maxLength: 32
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
