@@ -90,8 +90,8 @@ _REPORTED_CONDITIONS: Final = (
     ConditionType.SPEC_INVALID,
     ConditionType.STORAGE_READY,
 )
-_NORMAL_REASONS: Final = ("Bootstrapping", "Pending", "Resizing", "Terminating")
-"""These occur whenever members or volumes are added, enlarged or removed, so they cause no warning."""
+_NORMAL_REASONS: Final = ("Bootstrapping", "Pending", "Resizing")
+"""These occur whenever members or volumes are added or enlarged, so they cause no warning."""
 
 
 class Guard(Protocol):
@@ -573,6 +573,8 @@ def _target(spec: ClusterSpec, observed: Observed) -> Target:
 def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Event]:
     """An Event for each condition whose status has changed, or that is still bad for another reason."""
     old = {one.get("type"): one for one in before.get("conditions") or ()}
+    # Without a quorum, a volume that is being deleted may hold the last copy of the data.
+    normal = _NORMAL_REASONS if status.voters is None else (*_NORMAL_REASONS, "Terminating")
     events = []
     for condition in status.conditions:
         if condition.type not in _REPORTED_CONDITIONS:
@@ -582,7 +584,7 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Eve
             ConditionType.STORAGE_READY,
         )
         is_good = condition.status == (ConditionStatus.TRUE if is_good_when else ConditionStatus.FALSE)
-        is_warning = not is_good and condition.reason not in _NORMAL_REASONS
+        is_warning = not is_good and condition.reason not in normal
         last = old.get(condition.type, {})
         if is_good and not last:
             continue

@@ -521,6 +521,9 @@ async def test_a_cluster_without_pods_is_not_available_while_its_spec_is_invalid
     scale_stateful_set(world, 0)
     await turns(world, 10)
     assert world.condition("Available")["status"] == "False"
+    scale_stateful_set(world, 3)
+    await turns(world, 20)
+    assert world.condition("Available")["status"] == "Unknown"
 
 
 async def test_an_invalid_spec_does_not_hide_that_writes_are_refused() -> None:

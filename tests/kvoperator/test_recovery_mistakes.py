@@ -167,6 +167,8 @@ async def test_if_the_last_copy_is_on_a_deleted_claim_the_status_says_how_to_kee
     world.kube.mark_deleted(CLAIMS, world.get(CLAIMS, "data-demo-0"))
     await world.turns(3, seconds=10)
     assert world.condition("Available")["message"].endswith("PersistentVolume to Retain")
+    [event] = (event for event in world.kube.all(EVENTS, NAMESPACE) if event["reason"] == "Terminating")
+    assert event["type"] == "Warning"
 
 
 async def test_a_member_is_refused_if_one_on_a_deleted_claim_has_applied_more() -> None:

@@ -155,13 +155,16 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
     if ordinal in applied:
         problem = "it could lose writes"
         others = ", ".join(map(context.pod_name, ahead))
-        advice.append(f"To recover from this member anyway, first switch off the nodes of {others}")
+        advice.append(
+            f"To recover from this member anyway, switch off the nodes of {others}, and ask again. Don't do "
+            "that if this member runs on one of these nodes"
+        )
     elif pod is not None and pod.is_node_lost:
         problem = "its node doesn't report. Start that node, or choose a member that answers"
     elif was_given_up:
         return ""  # it refuses to start until it is chosen, so it can't answer
     elif fault := fault_of(pod):
-        problem = fault.why
+        problem = f"{fault.why}. Choose a member that answers"
     else:
         problem = "it doesn't answer, and may lack writes. Start it, or choose a member that answers"
     return ". ".join([problem, _applied_text(context), *advice])

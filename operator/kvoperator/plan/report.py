@@ -2,6 +2,7 @@
 
 import json
 import re
+import textwrap
 from dataclasses import replace
 
 from kvoperator.manifests.images import version_of
@@ -14,7 +15,7 @@ from kvoperator.model.conditions import (
     condition,
     merge_conditions,
 )
-from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, ObservedPod, hex_id
+from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, OperationType, to_timestamp
 from kvoperator.plan.bootstrap import last_known_members
@@ -98,9 +99,17 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
     ]
     ready = sum(pod.is_ready and not pod.is_terminating for pod in observed.pods)
     if status.member_ids and ready < quorum_of(len(status.member_ids)):
-        problem = f"{ready} pods are ready, and the operator starts none while the spec is invalid"
+        problem = f"too few pods are ready, and the operator starts none. Correct the spec: {message}"
         invalid.append(
             condition(ConditionType.AVAILABLE, False, "SpecInvalid", problem, generation=generation)
+        )
+    elif any((one.type, one.reason) == (ConditionType.AVAILABLE, "SpecInvalid") for one in status.conditions):
+        problem, unknown = (
+            f"the members are not checked. Correct the spec: {message}",
+            ConditionStatus.UNKNOWN,
+        )
+        invalid.append(
+            condition(ConditionType.AVAILABLE, unknown, "SpecInvalid", problem, generation=generation)
         )
     kept = [one for one in status.conditions if one.type not in {one.type for one in invalid}]
     operation = status.operation
@@ -231,7 +240,7 @@ def _available(context: Context, decision: Decision) -> Condition:
     known = len(observed.status.member_ids)
     pods = [pod for pod in observed.pods if pod.ordinal in observed.status.member_ids]
     running = sum(pod.is_running and not pod.is_node_lost for pod in pods)
-    causes = "".join(map(_why_stopped, pods))[:_MAX_CAUSES_LENGTH]
+    causes = _why_stopped(context)
     if known and running < quorum_of(known):
         return condition(
             ConditionType.AVAILABLE,
@@ -251,10 +260,16 @@ def _available(context: Context, decision: Decision) -> Condition:
     )
 
 
-def _why_stopped(pod: ObservedPod) -> str:
-    if pod.is_node_lost:
-        return f"; the node of {pod.name} is unreachable"
-    return f"; {pod.name}: {pod.message.rstrip('.')}" if pod.message and not pod.is_running else ""
+def _why_stopped(context: Context) -> str:
+    """What keeps members from running. Lost nodes come first, because a long text is cut."""
+    observed, lost, others = context.observed, [], []
+    for ordinal in observed.status.member_ids:
+        pod, name = observed.pod(ordinal), context.pod_name(ordinal)
+        if pod is not None and pod.is_node_lost:
+            lost.append(f"; the node of {name} is unreachable")
+        elif (pod is None or not pod.is_running) and (obstacle := observed.obstacle(ordinal)):
+            others.append(f"; {name}: {obstacle.rstrip('.')}")
+    return textwrap.shorten("".join(lost + others), _MAX_CAUSES_LENGTH, placeholder=" ...")
 
 
 def _progressing(
