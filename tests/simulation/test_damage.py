@@ -82,3 +82,5 @@ async def test_a_member_that_finds_damage_stops_with_status_13(
         error = await member.failed()
     await member.stop()
     assert explain(error).exit_code == ExitCode.DAMAGED
+    # A snapshot that stays open can crash the process when the garbage collector frees it.
+    assert not member.applier.engine._values._readings

@@ -99,7 +99,11 @@ class Snapshots:
         """Open a consistent view of the current state for streaming."""
         applier = self._state.applier
         view = applier.engine.snapshot()
-        header = read_snapshot_header(view, self._identity.member_id)
+        try:
+            header = read_snapshot_header(view, self._identity.member_id)
+        except BaseException:
+            view.close()  # or the garbage collector could crash the process; see ``LevelDbSnapshot.close``
+            raise
         writer = SnapshotWriter(
             view, header, chunk_bytes=chunk_bytes, data_bytes=applier.store.retained_bytes
         )
