@@ -3,7 +3,8 @@
 import asyncio
 import json
 import socket
-from collections.abc import AsyncIterator, Callable
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 from kvnode.raft.messages import Heartbeat, InstallSnapshot, Message
@@ -172,6 +173,27 @@ async def test_the_receiver_of_a_large_snapshot_has_more_time(
     message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
     await peers_one.send_snapshot(message, iter([bytes(100_000)]))
     assert two.snapshot == bytes(100_000)
+
+
+async def test_a_cancelled_snapshot_ends_only_after_its_thread_has_read_the_chunk(pair: Pair) -> None:
+    _, peers_one, _, _, _ = pair
+    is_reading, has_read = threading.Event(), threading.Event()
+
+    def chunks() -> Iterator[bytes]:
+        is_reading.set()
+        has_read.wait(30)
+        yield b"x"
+
+    message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
+    sending = asyncio.ensure_future(peers_one.send_snapshot(message, chunks()))
+    await until(is_reading.is_set)
+    sending.cancel()
+    await peers_one.call(2, "echo", b"", 30)  # takes several turns of the event loop
+    has_ended_early = sending.done()
+    has_read.set()
+    await asyncio.wait([sending])
+    assert sending.cancelled()
+    assert not has_ended_early
 
 
 async def test_a_snapshot_goes_to_the_url_that_works(pair: Pair) -> None:

@@ -162,7 +162,7 @@ class Peers:
         try:
             _write(connection, stats, FrameType.SNAPSHOT_BEGIN, encode_message(message))
             size_bytes = 0
-            while (chunk := await asyncio.to_thread(next, chunks, None)) is not None:
+            while (chunk := await _next_chunk(chunks)) is not None:
                 await connection.drained()
                 _write(connection, stats, FrameType.SNAPSHOT_CHUNK, chunk)
                 size_bytes += len(chunk)
@@ -194,6 +194,16 @@ class Peers:
         log.warning("peer %x refused this member: %s", member_id, error.detail)
         if error.reason is RefusedReason.MEMBER_REMOVED:
             self._handler.removed_by_peer()
+
+
+async def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
+    reading = asyncio.get_running_loop().run_in_executor(None, next, chunks, None)
+    try:
+        return await asyncio.shield(reading)
+    except asyncio.CancelledError:
+        # Wait for the thread, because the caller is about to close the snapshot that it is reading.
+        await asyncio.gather(reading, return_exceptions=True)
+        raise
 
 
 def _write(connection: PeerConnection, stats: PeerStats, kind: FrameType, body: bytes) -> None:
