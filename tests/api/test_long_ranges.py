@@ -9,18 +9,21 @@ import pytest
 from google.protobuf.message import Message
 from grpc import StatusCode
 from grpc.aio import AioRpcError
-from kvnode.api import long_ranges
+from kvnode.api import long_ranges, read_ahead
 from kvnode.apply import long_range, txn
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.long_range import LongRange
 from kvnode.apply.long_txn import LongTxn
+from kvnode.apply.range_read import execute_range
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.memory_engine import MemoryEngine
 from kvtest.served_member import DEADLINE_S, ServedMember
+from kvtest.workload import eventually
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 KEYS = 50
+PAGE = 25
 
 
 @pytest.fixture(autouse=True)
@@ -56,6 +59,27 @@ def compact(served: ServedMember, revision: int) -> None:
 async def fill(served: ServedMember) -> None:
     for number in range(KEYS):
         await served.put(b"k%03d" % number, b"v")
+
+
+def record_reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return a list that gets the revision of each record that a long range reads."""
+    reads: list[int] = []
+    cached_record = Store.cached_record
+
+    def recorded(store: Store, packed: int) -> bytes | None:
+        reads.append(packed)
+        return cached_record(store, packed)
+
+    monkeypatch.setattr(Store, "cached_record", recorded)
+    return reads
+
+
+async def read_first_page(served: ServedMember, monkeypatch: pytest.MonkeyPatch) -> pb.RangeRequest:
+    """Read the first page, and return a kube-apiserver's request for the second."""
+    monkeypatch.setattr(read_ahead, "KEEP_S", DEADLINE_S)
+    page = await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=PAGE))
+    after = page.kvs[-1].key + b"\0"
+    return pb.RangeRequest(key=after, range_end=b"\0", limit=PAGE, revision=page.header.revision)
 
 
 async def test_a_long_range_returns_the_state_at_its_start(
@@ -401,6 +425,75 @@ async def test_puts_go_on_while_a_list_waits_for_the_disk(
     assert not listing.done()
     has_read.set()
     assert await listing == expected
+
+
+async def test_the_next_page_is_read_before_the_client_asks_for_it(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    everything = await served.client.kv("KV/Range", EVERYTHING)
+    reads = record_reads(monkeypatch)
+    request = await read_first_page(served, monkeypatch)
+    await eventually(lambda: len(reads) == KEYS, what="the second page is read")
+    await served.put(b"k049", b"later")
+    page = await served.client.kv("KV/Range", request)
+    assert list(page.kvs) == everything.kvs[PAGE:]
+    assert (page.count, page.more, page.header.revision) == (KEYS - PAGE, False, KEYS + 2)
+    assert len(reads) == KEYS
+
+
+async def test_no_page_is_read_ahead_while_another_range_waits(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    has_begun = asyncio.Event()
+    monkeypatch.setattr(LongTxn, "step", lambda *_: has_begun.set())
+    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}])
+    endless = asyncio.ensure_future(served.client.kv("KV/Txn", request))
+    await has_begun.wait()
+    reads = record_reads(monkeypatch)
+    await read_first_page(served, monkeypatch)
+    await served.put(b"k049", b"later")  # takes more turns than a read-ahead needs to begin
+    assert len(reads) == PAGE
+    assert endless.cancel()
+
+
+async def test_a_page_that_nobody_requests_makes_room_for_the_next_one(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    monkeypatch.setattr(read_ahead, "KEEP_S", 0.01)
+    reads = record_reads(monkeypatch)
+
+    async def is_read_ahead_again() -> bool:
+        await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=PAGE))
+        return reads.count(served.member.applier.store.index.latest(b"k%03d" % PAGE)) > 1
+
+    await eventually(is_read_ahead_again, what="the second page is read ahead twice")
+
+
+async def test_a_page_that_was_read_ahead_is_refused_after_a_compaction(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    request = await read_first_page(served, monkeypatch)
+    await served.put(b"k049", b"later")
+    await served.client.kv("KV/Compact", pb.CompactionRequest(revision=request.revision + 1))
+    with pytest.raises(AioRpcError, match="required revision has been compacted"):
+        await served.client.kv("KV/Range", request)
+
+
+@pytest.mark.parametrize("other", [{"revision": 0}, {"keys_only": True}, {"key": b"k026"}, {"limit": 22}])
+async def test_a_page_that_was_read_ahead_answers_no_other_request(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, other: dict[str, object]
+) -> None:
+    await fill(served)
+    request = await read_first_page(served, monkeypatch)
+    await served.put(b"k030", b"later")
+    for field, value in other.items():
+        setattr(request, field, value)
+    page = await served.client.kv("KV/Range", request)
+    assert page.kvs == execute_range(served.member.applier.store, request).kvs
 
 
 async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(

@@ -1,7 +1,7 @@
 """Answers long ranges in slices, one per turn of the event loop.
 
-A turn reads only one slice, no matter how many ranges there are, so other requests wait just a few
-milliseconds for it.  An answer shows the state at the moment when its range began.
+A queue reads one slice per turn, however many ranges it has, and its read-ahead may read another.  So other
+requests wait just a few milliseconds.  An answer shows the state at the moment when its range began.
 
 Ranges take turns while their unfinished answers are small enough to be held in memory.  Above that limit, one
 range is read to its end before the next one goes on.
@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvnode.api.port import UnaryCall
+from kvnode.api.read_ahead import ReadAhead
 from kvnode.apply.long_range import LongRange
 from kvnode.apply.long_txn import LongTxn
 from kvnode.mvcc.errors import CompactedError
@@ -56,6 +57,7 @@ class LongRanges:
         self._readings: deque[_Reading] = deque()
         #: Memory of all unfinished answers.
         self._held_bytes = 0
+        self._read_ahead = ReadAhead(gate.member)
 
     def begin(
         self,
@@ -76,7 +78,9 @@ class LongRanges:
         if len(self._readings) >= LIMIT_COUNT:
             raise TooManyRequestsError
         store = self._member.applier.store
-        reads = _begun(store, request)
+        ahead = self._read_ahead.take(request) if isinstance(request, RangeRequest) else None
+        reads = ahead or _begun(store, request)
+        self._held_bytes += reads.held_bytes
         self._readings.append(_Reading(call, request, reads, store.operations.clock(), check))
         if len(self._readings) == 1:
             asyncio.get_running_loop().call_soon(self._turn)
@@ -136,6 +140,9 @@ class LongRanges:
         operations.ranges += 1
         operations.range_s.observe(operations.clock() - reading.begun_s)
         reading.call.reply(parts[0], parts[1:])
+        # Don't read ahead while others wait.  Otherwise each of them could soon hold a page.
+        if not self._readings and isinstance(reading.range, LongRange):
+            self._read_ahead.begin_after(reading.range)
         return True
 
     def _fail(self, reading: _Reading, error: KvError) -> None:

@@ -35,7 +35,7 @@ FIRST_PIECE = 10
 
 #: Most keys that are checked, and bytes that are read, at a time.
 SLICE_KEYS = 500
-SLICE_BYTES = 256 * 1024
+SLICE_BYTES = 512 * 1024
 #: Only this many streams read at a time, because each holds megabytes until it has a piece to send.
 READERS = 16
 
@@ -71,29 +71,32 @@ class RangeStreams:
         header_revision = self._member.applier.store.current_revision
         revision = request.revision if request.revision > 0 else header_revision
 
-        async def write(pairs: bytes, around: tuple[bytes, bytes] = (b"", b"")) -> None:
+        async def write(parts: list[bytes]) -> None:
             if caller is not None and caller.auth_revision != self._member.applier.auth.revision:
                 # The caller may have lost the permission to see what was just read.
                 raise AuthRevisionOldError
-            await call.write(_piece(pairs, around))
+            await call.write(_piece(parts))
 
         range_end = request.range_end or request.key + b"\0"
         async with self._readers:
             count = await self._count(request.key, range_end, revision)
         has_more = not request.count_only and 0 < request.limit < count
         left = 0 if request.count_only else request.limit if has_more else count
-        pairs, start, wanted = b"", request.key, FIRST_PIECE
+        slices: list[bytes] = []
+        start, wanted = request.key, FIRST_PIECE
         while left:
-            if pairs:
-                await write(pairs)
-                wanted = _adjusted(wanted, len(pairs), self._member.config.max_request_bytes)
-                pairs = b""  # free them before the wait
+            if slices:
+                await write(slices)
+                wanted = _adjusted(wanted, sum(map(len, slices)), self._member.config.max_request_bytes)
+                slices = []  # free them before the wait
             async with self._readers:
-                pairs, size, start = await self._read(
+                slices, size, start = await self._read(
                     start, stop_of(range_end), revision, min(wanted, left), request.keys_only
                 )
             left -= size
-        await write(pairs, self._ending(header_revision, has_more, count))
+        # Only the last piece has a header, ``more`` and ``count``.
+        ending = (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
+        await write([self._gate.encoded_header(header_revision), *slices, ending])
 
     async def _count(self, key: bytes, range_end: bytes, revision: int) -> int:
         """Count the keys of a range, in steps if that needs a walk over all of them."""
@@ -105,8 +108,8 @@ class RangeStreams:
 
     async def _read(
         self, start: bytes, stop: bytes | None, revision: int, wanted: int, keys_only: bool
-    ) -> tuple[bytes, int, bytes]:
-        """Return one piece: its pairs, their number, and where the next piece begins."""
+    ) -> tuple[list[bytes], int, bytes]:
+        """Return one piece: its pairs in slices, their number, and where the next piece begins."""
         parts: list[bytes] = []
         size, keys, blocking_reads = 0, min(wanted, SLICE_KEYS), 0
         # ``wanted`` is estimated from earlier pairs.  The next ones may be far larger, so limit the bytes.
@@ -137,12 +140,7 @@ class RangeStreams:
             if part.prefetch:
                 async with self._prefetching:
                     await asyncio.to_thread(part.prefetch)
-        return b"".join(parts), size, start
-
-    def _ending(self, revision: int, has_more: bool, count: int) -> tuple[bytes, bytes]:
-        """Return what only the last piece has: the bytes before its pairs, and those after them."""
-        more = b"\x18\x01" if has_more else b""
-        return self._gate.encoded_header(revision), more + (b"\x20" + varint(count) if count else b"")
+        return parts, size, start
 
 
 def _check(request: RangeRequest) -> None:
@@ -169,7 +167,6 @@ def _adjusted(pairs: int, size_bytes: int, target_bytes: int) -> int:
     return pairs
 
 
-def _piece(pairs: bytes, around: tuple[bytes, bytes]) -> bytes:
-    """Return a serialized RangeStreamResponse."""
-    before, after = around
-    return b"".join((b"\x0a", varint(len(before) + len(pairs) + len(after)), before, pairs, after))
+def _piece(parts: list[bytes]) -> bytes:
+    """Return a serialized RangeStreamResponse; ``parts`` form its RangeResponse."""
+    return b"".join((b"\x0a", varint(sum(map(len, parts))), *parts))

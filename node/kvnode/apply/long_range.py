@@ -83,7 +83,7 @@ class LongRange:
         store.check_revision(self.revision)
         #: The revision in the response's header.
         self.header_revision = current
-        self._request = request
+        self.request = request
         self._start, self._stop = request.key, stop_of(request.range_end)
         self._limit = request.limit
         self._is_plain = is_by_key(request)
@@ -112,6 +112,8 @@ class LongRange:
         #: A call that a thread should make before the next step.
         self.prefetch: Step = None
         self._has_more = False
+        #: The key of the last pair that was read.
+        self._last_key = b""
         #: Sorted runs, to be merged if the response isn't in key order.
         self._runs: list[list[tuple[bytes | int, bytes, int]]] = []
         self._parts: list[bytes] = []
@@ -138,7 +140,7 @@ class LongRange:
         if self._read_slice(store):
             return False
         if self._is_walking:
-            if self._request.sort_target == RangeRequest.VALUE and not self._request.count_only:
+            if self.request.sort_target == RangeRequest.VALUE and not self.request.count_only:
                 self._walk_values(store)
             elif self._limit > 0 and not self._has_walked:
                 # Usually the first keys fill the page, and one more shows that others follow.
@@ -150,12 +152,18 @@ class LongRange:
 
     def is_outdated(self, store: Store) -> bool:
         """Whether to begin again: the revision was compacted, and the request doesn't name it."""
-        return self._request.revision <= 0 and self.revision < store.compact_revision
+        return self.request.revision <= 0 and self.revision < store.compact_revision
 
     @property
     def count(self) -> int:
         """How many keys of the range exist at the revision, once ``step`` has returned True."""
         return self._found if self._count is None else self._count
+
+    @property
+    def next_key(self) -> bytes:
+        """Where the next page begins, once ``step`` has returned True.  Empty if there is no such page."""
+        has_next_page = self._has_more and self._is_plain and not self._is_reversed
+        return self._last_key + b"\0" if has_next_page else b""
 
     def parts(self, header: bytes) -> list[bytes]:
         """Return the serialized response in parts of whole fields, once ``step`` has returned True.
@@ -196,7 +204,7 @@ class LongRange:
         else:
             self._start = last + b"\0"
         self._found += len(versions)
-        if self._request.count_only:
+        if self.request.count_only:
             return
         if self._is_plain:
             self._choose_plain(versions)
@@ -207,10 +215,10 @@ class LongRange:
             if surplus >= 0:
                 del versions[len(versions) - min(surplus, len(versions)) :]
                 self._is_walking = self._count is None and self._is_walking
-        rows = sorted_rows(store, self._request, versions)
+        rows = sorted_rows(store, self.request, versions)
         self._runs.append(rows)
         self._rows_bytes += sum(ROW_BYTES + len(key) for _, key, _ in rows)
-        if self._request.sort_target == RangeRequest.VALUE:
+        if self.request.sort_target == RangeRequest.VALUE:
             self._rows_bytes += sum(len(value) for value, _, _ in rows if isinstance(value, bytes))
         if not self._is_walking:
             self._choose_sorted()
@@ -242,8 +250,10 @@ class LongRange:
         if not self._next:
             return False
         pairs, count, self.prefetch = encode_pairs(
-            store, self._next, self._request.keys_only, SLICE_BYTES, 1 if self.prefetch else 0
+            store, self._next, self.request.keys_only, SLICE_BYTES, 1 if self.prefetch else 0
         )
+        if count:
+            self._last_key = self._next[count - 1][0]
         del self._next[:count]
         self._parts.append(pairs)
         self.size_bytes += len(pairs)

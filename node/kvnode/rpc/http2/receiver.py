@@ -39,7 +39,7 @@ from kvnode.rpc.http2.frames import (
 from kvnode.rpc.http2.header_blocks import DEFAULT_TABLE_BYTES, BlockCache, BlockReader
 from kvnode.rpc.http2.pings import PingLimit
 from kvnode.rpc.http2.requests import HeadCache, MalformedRequestError, RequestHead, check_trailers
-from kvnode.rpc.http2.sender import PORTION_BYTES, Sender
+from kvnode.rpc.http2.sender import MAX_FRAME_BYTES, Sender
 
 if TYPE_CHECKING:
     from kvnode.rpc.http2.settings import Limits
@@ -507,7 +507,7 @@ class Receiver:
                 raise Http2ConnectionError(
                     ErrorCode.PROTOCOL_ERROR, "MAX_FRAME_SIZE must be from 16384 to 16777215"
                 )
-            self._sender.max_frame_bytes = min(value, PORTION_BYTES)
+            self._sender.max_frame_bytes = min(value, MAX_FRAME_BYTES)
 
     def _take_priority(self, stream_id: int, data: bytes, start: int, stop: int) -> None:
         """Check a priority, and ignore it (RFC 9113 section 5.3.2)."""

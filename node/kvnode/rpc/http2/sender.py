@@ -28,17 +28,20 @@ if TYPE_CHECKING:
     from kvnode.rpc.http2.stream import Stream
     from kvnode.turn import Turn
 
-__all__ = ["DEFAULT_WINDOW_BYTES", "PORTION_BYTES", "Host", "Sender"]
+__all__ = ["DEFAULT_WINDOW_BYTES", "MAX_FRAME_BYTES", "Host", "Sender"]
 
 logger = logging.getLogger(__name__)
 
 #: Size of windows before SETTINGS (RFC 9113 section 6.9.2).
 DEFAULT_WINDOW_BYTES: Final = 65535
-#: Queued data are written in portions of this size, so that other connections get their turn.
-PORTION_BYTES: Final = 128 * 1024
+#: Queued data are written in portions of this size, so that other connections get their turn.  With 128 KiB,
+#: lists took a tenth longer.
+PORTION_BYTES: Final = 512 * 1024
+#: Frames are never larger, even if the client accepts that, so that its streams take turns.
+MAX_FRAME_BYTES: Final = 128 * 1024
 #: A connection writes at most this many portions in a turn.  Otherwise a client that reads fast enough would
 #: keep the event loop busy for its whole answer: 0.2 s for 400 MB.
-TURN_PORTIONS: Final = 8
+TURN_PORTIONS: Final = 2
 #: If a client doesn't read, and this much waits for it, its own requests are no longer read.
 STALLED_BYTES: Final = 2**20
 #: How many reset streams to remember; the client may not have heard of these resets yet.
