@@ -36,9 +36,12 @@ from sweeps import (
     puts_during_long_work,
     random_put,
     read_pages,
+    read_pages_elsewhere,
     read_stream,
     restarted,
     revision_of,
+    steal_percent,
+    steal_s,
     times,
     until_ready,
     value_of,
@@ -110,8 +113,15 @@ async def objects(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator
 
 
 async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """One member, and a client that lists x objects of 10 kB in three ways."""
+    """One member, and a client that lists and decodes x objects of 10 kB in three ways."""
     everything = pb.RangeRequest(**EVERYTHING)
+
+    async def read_at_once() -> None:
+        pb.RangeResponse.FromString(await call(client, KV + "Range", everything))
+
+    async def read_as_stream() -> None:
+        await read_stream(client, KV + "RangeStream", everything, pb.RangeStreamResponse.FromString)
+
     with running_cluster(command, 1, directory) as cluster:
         await until_ready(cluster)
         async with connected(cluster.endpoints[0]) as [client]:
@@ -120,8 +130,8 @@ async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[M
                 figures = {}
                 for name, read in (
                     ("pages_ms", functools.partial(read_pages, client, count)),
-                    ("one_answer_ms", lambda: call(client, KV + "Range", everything)),
-                    ("stream_ms", lambda: read_stream(client, KV + "RangeStream", everything)),
+                    ("one_answer_ms", read_at_once),
+                    ("stream_ms", read_as_stream),
                 ):
                     try:
                         figures[name] = await _median_s(read, 9) * 1e3
@@ -176,7 +186,7 @@ async def _puts_during_upkeep(cluster: Cluster, count: int) -> dict[str, float]:
             "nothing": lambda: asyncio.sleep(10),
             "compaction": lambda: compact(worker),
             "freeing": until_freed,
-            "pages": lambda: read_pages(worker, count),
+            "pages": lambda: read_pages_elsewhere(cluster.endpoints[0], count),
             "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),
             "catch_up": lambda: _copy_to_learner(cluster, worker),
         }
@@ -283,12 +293,13 @@ async def _steady(
         async with connected(cluster.endpoints[await leader_of(cluster)], 10) as opened:
             write = await prepare(opened, sizes)
             for from_s, until_s in zip((0, *sizes.steady_s), sizes.steady_s, strict=False):
-                cpu_s = cluster.all_cpu_s()
+                cpu_s, steal_before_s = cluster.all_cpu_s(), steal_s()
                 writing = asyncio.ensure_future(
                     write(duration_s=until_s - from_s, rate_per_s=sizes.rate_per_s)
                 )
                 figures = await _peaks(cluster, opened[0], writing)
                 load = await writing
+                figures["steal_percent"] = steal_percent(steal_before_s, load.elapsed_s)
                 figures["write_max_ms"] = load.quantile_s(1.0) * 1e3
                 figures["write_cpu_us"] = (cluster.all_cpu_s() - cpu_s) / len(load.seconds) * 1e6
                 yield until_s, figures | prefixed("write", times(load))

@@ -33,6 +33,7 @@ _STEADY = (
     "write_p99_ms",
     "write_max_ms",
     "write_cpu_us",
+    "steal_percent",
     "memory_mib",
     "heap_mib",
     "disk_mib",
@@ -150,7 +151,7 @@ def markdown(results: Results, about: dict[str, Any]) -> str:
         for x in sorted({point.x for _, point in _all(results) if point.sweep == sweep}):
             cells = [_cell(results, sweep, x, name) for name in columns]
             lines.append(f"| {x:,} | {' | '.join(cells)} |")
-        growth = [_growth(results, sweep, name) for name in columns]
+        growth = ["" if name == "steal_percent" else _growth(results, sweep, name) for name in columns]
         if any(growth):
             lines.append(f"| *cost, last to first* | {' | '.join(growth)} |")
         lines += ["", *_failures(results, sweep)]
@@ -184,15 +185,21 @@ def _most_keys(results: Results) -> list[str]:
 
 
 def _long_work(results: Results, sweep: str) -> list[str]:
-    titles = "longest put, ms | p99, ms | longest sync of the disk, ms | failed puts | takes, s"
-    lines = [f"| {sweep} | {titles} |", "|---" * 6 + "|"]
+    columns = {
+        "put_max_ms": "longest put, ms",
+        "steal_percent": "CPU steal, %",
+        "undisturbed_percent": "puts without steal, %",
+        "undisturbed_max_ms": "longest of those, ms",
+        "put_p99_ms": "p99, ms",
+        "sync_max_ms": "longest sync of the disk, ms",
+        "failed": "failed puts",
+        "s": "takes, s",
+    }
+    lines = [f"| {sweep} | {' | '.join(columns.values())} |", "|---" * (1 + len(columns)) + "|"]
     x = max(point.x for _, point in _all(results) if point.sweep == sweep)
     names = (name for _, point in _all(results) if point.sweep == sweep for name in point.figures)
     for work in dict.fromkeys(name.removesuffix("_failed") for name in names if name.endswith("_failed")):
-        cells = [
-            _cell(results, sweep, x, f"{work}_{figure}")
-            for figure in ("put_max_ms", "put_p99_ms", "sync_max_ms", "failed", "s")
-        ]
+        cells = [_cell(results, sweep, x, f"{work}_{figure}") for figure in columns]
         lines.append(f"| {work.replace('_', ' ')} ({x:,} keys) | {' | '.join(cells)} |")
     return [*lines, ""]
 
@@ -239,7 +246,7 @@ def _title(name: str) -> str:
     words = name.split("_")
     if words[-2:] == ["per", "s"]:
         return " ".join([*words[:-2], "1/s"])
-    units = {"ms": "ms", "s": "s", "mib": "MiB", "us": "us"}
+    units = {"ms": "ms", "s": "s", "mib": "MiB", "us": "us", "percent": "%"}
     return f"{' '.join(words[:-1])}, {units[words[-1]]}" if words[-1] in units else " ".join(words)
 
 

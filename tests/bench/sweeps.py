@@ -5,12 +5,16 @@ Each sweep starts clusters of one server and yields the results for each size.
 
 import asyncio
 import contextlib
+import functools
+import math
+import multiprocessing
 import os
 import random
 import ssl
 import threading
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -132,11 +136,13 @@ async def call(connection: Connection, path: str, request: Message, timeout_s: f
         return await done
 
 
-async def read_stream(connection: Connection, path: str, request: Message) -> None:
-    """Make a call that returns a stream, and discard its messages."""
+async def read_stream(
+    connection: Connection, path: str, request: Message, received: Callable[[bytes], Any] = lambda _: None
+) -> None:
+    """Make a call that returns a stream, and pass each message to ``received``."""
     done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
     stream = connection.call(
-        path, request.SerializeToString(), lambda error, _: done.set_result(error), lambda _: None
+        path, request.SerializeToString(), lambda error, _: done.set_result(error), received
     )
     connection.send_data(stream, b"", True)
     async with asyncio.timeout(600):
@@ -146,10 +152,24 @@ async def read_stream(connection: Connection, path: str, request: Message) -> No
 
 async def read_pages(connection: Connection, count: int) -> None:
     """List the first ``count`` keys in pages of 500, all at one revision, as a kube-apiserver does."""
-    request = pb.RangeRequest(range_end=key_of(count), limit=500, revision=await revision_of(connection))
-    for first in range(0, count, request.limit):
-        request.key = key_of(first)
-        await call(connection, KV + "Range", request)
+    request = pb.RangeRequest(key=key_of(0), range_end=key_of(count), limit=500)
+    while (page := pb.RangeResponse.FromString(await call(connection, KV + "Range", request))).more:
+        request.key, request.revision = page.kvs[-1].key + b"\0", request.revision or page.header.revision
+
+
+async def read_pages_elsewhere(endpoint: str, count: int) -> None:
+    """``read_pages`` in another process. Here, decoding a page would delay the prober by up to 70 ms."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        await asyncio.wrap_future(pool.submit(_connect_and_read_pages, endpoint, count))
+        await asyncio.to_thread(pool.shutdown)
+
+
+def _connect_and_read_pages(endpoint: str, count: int) -> None:
+    async def read() -> None:
+        async with connected(endpoint) as [connection]:
+            await read_pages(connection, count)
+
+    asyncio.run(read())
 
 
 async def revision_of(connection: Connection) -> int:
@@ -601,33 +621,55 @@ async def _keep_alive(opened: list[Connection], count: int, duration_s: float) -
     return result
 
 
+def steal_s() -> float:
+    """Return the steal time: how long the host has kept this virtual machine's cores waiting, in sum."""
+    with open("/proc/stat", "rb") as file:
+        return int(file.readline().split()[8]) / os.sysconf("SC_CLK_TCK")
+
+
+def steal_percent(steal_before_s: float, took_s: float) -> float:
+    """Return the share of CPU time that the host has taken since ``steal_s`` returned ``steal_before_s``."""
+    return 100 * (steal_s() - steal_before_s) / (took_s * (os.cpu_count() or 1))
+
+
 class Prober:
     """Sends a put every 5 ms without waiting for the answers."""
 
     INTERVAL_S = 0.005
+    #: /proc/stat counts steal time in ticks, so one tick may be rounding.
+    STEAL_TICK_S = 0.01
+    #: Steal time up to this share of a put's latency can't explain why it was slow.
+    STEAL_SHARE = 0.1
 
     def __init__(self, connection: Connection, count: int) -> None:
         self._connection = connection
         self._request = random_put(count)
         self.failed_count = 0
+        #: The latencies of the puts during which there was next to no steal time.
+        self.undisturbed_s: list[float] = []
         self._result = Latencies()
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def _run(self) -> None:
         clock = time.perf_counter
-        next_s = clock()
+        next_s, steal_before_s = clock(), steal_s()
         number = 0
         while True:
             next_s += self.INTERVAL_S
+            if next_s > clock():
+                steal_before_s = steal_s()
             await asyncio.sleep(max(0.0, next_s - clock()))
             number += 1
-
-            def answered(error: str | None, _: bytes, due_s: float = next_s) -> None:
-                self.failed_count += error is not None
-                # Measured from the planned time, so that late puts count as waiting.
-                self._result.seconds.append(clock() - due_s)
-
+            answered = functools.partial(self._answered, next_s, steal_before_s)
             self._connection.call(KV + "Put", self._request(number), answered)
+
+    def _answered(self, due_s: float, steal_before_s: float, error: str | None, _: bytes) -> None:
+        self.failed_count += error is not None
+        # Measured from the planned time, so that late puts count as waiting.
+        took_s = time.perf_counter() - due_s
+        self._result.seconds.append(took_s)
+        if steal_s() - steal_before_s < self.STEAL_TICK_S + self.STEAL_SHARE * took_s:
+            self.undisturbed_s.append(took_s)
 
     async def gathered(self, count: int) -> None:
         """Wait until ``count`` puts were answered since the last call of ``taken``."""
@@ -679,7 +721,7 @@ async def puts_during_long_work(
             works = {
                 "nothing": lambda: asyncio.sleep(2),
                 "list": lambda: call(worker, KV + "Range", pb.RangeRequest(**some)),
-                "pages": lambda: read_pages(worker, stored),
+                "pages": lambda: read_pages_elsewhere(cluster.endpoints[leader], stored),
                 "compaction": lambda: compact(worker),
                 "snapshot": lambda: read_stream(worker, MAINTENANCE + "Snapshot", pb.SnapshotRequest()),
                 "defragmentation": lambda: call(worker, MAINTENANCE + "Defragment", pb.DefragmentRequest()),
@@ -719,19 +761,22 @@ async def while_working(
         for name, work in works.items():
             await asyncio.sleep(0.5)
             prober.taken()
-            prober.failed_count = 0
-            begun_s = time.perf_counter()
+            prober.failed_count, prober.undisturbed_s = 0, []
+            begun_s, steal_before_s = time.perf_counter(), steal_s()
             with _timed_syncs(cluster.logs[0].with_name("syncs")) as syncs_s:
                 await work()
             if not name:
                 continue
             figures[f"{name}_sync_max_ms"] = max(syncs_s) * 1e3
             figures[f"{name}_s"] = time.perf_counter() - begun_s
+            figures[f"{name}_steal_percent"] = steal_percent(steal_before_s, figures[f"{name}_s"])
             await prober.gathered(100)
             result = prober.taken()
             figures[f"{name}_failed"] = prober.failed_count
             figures[f"{name}_put_p99_ms"] = result.quantile_s(0.99) * 1e3
             figures[f"{name}_put_max_ms"] = result.quantile_s(1.0) * 1e3
+            figures[f"{name}_undisturbed_max_ms"] = max(prober.undisturbed_s, default=math.nan) * 1e3
+            figures[f"{name}_undisturbed_percent"] = 100 * len(prober.undisturbed_s) / len(result.seconds)
             # Print each result at once: with a large store, each takes minutes.
             print(
                 *(f"{key} {value:.0f}" for key, value in figures.items() if key.startswith(name)), flush=True
