@@ -436,6 +436,7 @@ async def test_the_next_page_is_read_before_the_client_asks_for_it(
     request = await read_first_page(served, monkeypatch)
     await eventually(lambda: len(reads) == KEYS, what="the second page is read")
     await served.put(b"k049", b"later")
+    request.MergeFromString(b"\x78\x01")  # an unknown field, which must not be compared
     page = await served.client.kv("KV/Range", request)
     assert list(page.kvs) == everything.kvs[PAGE:]
     assert (page.count, page.more, page.header.revision) == (KEYS - PAGE, False, KEYS + 2)

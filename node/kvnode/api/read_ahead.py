@@ -42,6 +42,7 @@ class ReadAhead:
             return
         expected = RangeRequest()
         expected.CopyFrom(answered.request)
+        expected.DiscardUnknownFields()
         expected.key, expected.revision = answered.next_key, answered.revision
         loop = asyncio.get_running_loop()
         self._page = _Page(LongRange(store, expected), loop.call_later(KEEP_S, self._forget))
@@ -49,6 +50,7 @@ class ReadAhead:
 
     def take(self, request: RangeRequest) -> LongRange | None:
         """Return the range for ``request`` if it was read ahead.  The caller reads the rest of it."""
+        request.DiscardUnknownFields()  # comparing 2 MB of them would take half a second
         page = self._page
         if page is None or page.range.request != request:
             return None
