@@ -71,24 +71,27 @@ class RangeStreams:
         header_revision = self._member.applier.store.current_revision
         revision = request.revision if request.revision > 0 else header_revision
 
-        async def write(parts: list[bytes]) -> None:
+        slices: list[bytes] = []
+
+        async def write(before: bytes = b"", after: bytes = b"") -> None:
             if caller is not None and caller.auth_revision != self._member.applier.auth.revision:
                 # The caller may have lost the permission to see what was just read.
                 raise AuthRevisionOldError
-            await call.write(_piece(parts))
+            response = b"".join((before, *slices, after))
+            # A client may not read for long, and the transport counts only what it was given.
+            slices.clear()
+            await call.write(b"\x0a" + varint(len(response)), response)
 
         range_end = request.range_end or request.key + b"\0"
         async with self._readers:
             count = await self._count(request.key, range_end, revision)
         has_more = not request.count_only and 0 < request.limit < count
         left = 0 if request.count_only else request.limit if has_more else count
-        slices: list[bytes] = []
         start, wanted = request.key, FIRST_PIECE
         while left:
             if slices:
-                await write(slices)
                 wanted = _adjusted(wanted, sum(map(len, slices)), self._member.config.max_request_bytes)
-                slices = []  # free them before the wait
+                await write()
             async with self._readers:
                 slices, size, start = await self._read(
                     start, stop_of(range_end), revision, min(wanted, left), request.keys_only
@@ -96,7 +99,7 @@ class RangeStreams:
             left -= size
         # Only the last piece has a header, ``more`` and ``count``.
         ending = (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
-        await write([self._gate.encoded_header(header_revision), *slices, ending])
+        await write(self._gate.encoded_header(header_revision), ending)
 
     async def _count(self, key: bytes, range_end: bytes, revision: int) -> int:
         """Count the keys of a range, in steps if that needs a walk over all of them."""
@@ -165,8 +168,3 @@ def _adjusted(pairs: int, size_bytes: int, target_bytes: int) -> int:
     if size_bytes > target_bytes * 2:
         return max(pairs // 2, 1)
     return pairs
-
-
-def _piece(parts: list[bytes]) -> bytes:
-    """Return a serialized RangeStreamResponse; ``parts`` form its RangeResponse."""
-    return b"".join((b"\x0a", varint(sum(map(len, parts))), *parts))
