@@ -109,6 +109,9 @@ async def test_leases_expire_on_the_next_leader_too(trio: ClusterProcesses) -> N
 
 
 async def test_leadership_moves_under_writes_without_an_error(trio: ClusterProcesses) -> None:
+    async def all_know_a_leader() -> bool:
+        return all([(await asyncio.to_thread(member.status)).leader for member in trio])
+
     ids = [(await asyncio.to_thread(member.status)).header.member_id for member in trio]
     async with Client(trio.endpoints, timeout_s=30.0) as client, writing(trio.endpoints) as writers:
         for target in [*ids, *ids]:
@@ -116,6 +119,7 @@ async def test_leadership_moves_under_writes_without_an_error(trio: ClusterProce
             if (await client.maintenance.status()).leader == target:
                 continue
             await client.maintenance.move_leader(target)
+            await eventually(all_know_a_leader, what="the members that have voted hear from the winner")
             after = await client.maintenance.status()
             assert (after.leader, after.raftTerm) == (target, before + 1)
             for writer in writers:
