@@ -15,6 +15,7 @@ from kvnode.server.settings import TlsConfig
 from kvnode.server.stats import PeerStats
 from kvnode.server.tls import ReloadingClientContext, admits_certificates_of, client_context
 from kvnode.status import StatusCode
+from kvnode.transport.chunks import next_chunk
 from kvnode.transport.codec import encode_message, message_parts
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.frames import RESPONSE_HEAD, FrameType, frame, frame_parts, request_frame
@@ -162,7 +163,7 @@ class Peers:
         try:
             _write(connection, stats, FrameType.SNAPSHOT_BEGIN, encode_message(message))
             size_bytes = 0
-            while (chunk := await _next_chunk(chunks)) is not None:
+            while (chunk := await next_chunk(chunks)) is not None:
                 await connection.drained()
                 _write(connection, stats, FrameType.SNAPSHOT_CHUNK, chunk)
                 size_bytes += len(chunk)
@@ -194,16 +195,6 @@ class Peers:
         log.warning("peer %x refused this member: %s", member_id, error.detail)
         if error.reason is RefusedReason.MEMBER_REMOVED:
             self._handler.removed_by_peer()
-
-
-async def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
-    reading = asyncio.get_running_loop().run_in_executor(None, next, chunks, None)
-    try:
-        return await asyncio.shield(reading)
-    except asyncio.CancelledError:
-        # Wait for the thread, because the caller is about to close the snapshot that it is reading.
-        await asyncio.gather(reading, return_exceptions=True)
-        raise
 
 
 def _write(connection: PeerConnection, stats: PeerStats, kind: FrameType, body: bytes) -> None:
