@@ -122,6 +122,8 @@ class GrpcServer:
                 call.is_cancelled = True
                 raise
             except KvError as error:
+                if call.headers is not None:
+                    await asyncio.wait([call.headers])
                 await context.abort(_GRPC_CODES[error.code], error.message)
 
         return serve
@@ -252,7 +254,7 @@ class _Call:
 
 
 class _StreamCall(_Call):
-    __slots__ = ("_method", "_requests", "_stats")
+    __slots__ = ("_method", "_requests", "_stats", "headers")
 
     def __init__(
         self,
@@ -265,6 +267,8 @@ class _StreamCall(_Call):
         self._requests = requests
         self._stats = stats
         self._method = method
+        #: Sends the headers, from the first write on.
+        self.headers: asyncio.Future[None] | None = None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         async for request in self._requests:
@@ -275,6 +279,11 @@ class _StreamCall(_Call):
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         self._method.sent += 1
         self._stats.sent_bytes += len(payload) + len(shared)
+        # If grpc.aio sent the headers with a write that is then cancelled, ``abort`` would send them again,
+        # and fail.  The client would never get the status.
+        if self.headers is None:
+            self.headers = asyncio.ensure_future(self._context.send_initial_metadata(()))
+        await asyncio.shield(self.headers)
         await self._context.write(payload + shared)
 
     def try_write(self, payload: bytes, shared: bytes = b"") -> bool:
