@@ -4,6 +4,8 @@ Changes are not sent at once.  The rules set ``state.dirty``, and ``flush`` runs
 proposals and responses of a turn usually lead to only one message to each member.
 """
 
+from typing import Final
+
 from kvnode.raft import read_index
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.events import SnapshotRequested
@@ -22,6 +24,11 @@ __all__ = [
     "send_appends",
     "withholds_commit",
 ]
+
+#: An append has at most this many entries.  Reading and encoding as many small ones takes some 5 ms.
+APPEND_ENTRIES: Final = 2000
+#: See ``send_appends``.  With more than one, each response puts more appends in flight than it ends.
+CATCH_UP_APPENDS: Final = 2
 
 
 def flush(state: RaftState) -> None:
@@ -68,9 +75,17 @@ def _send_reads(state: RaftState) -> None:
 
 
 def send_appends(state: RaftState, to_id: MemberId, progress: Progress) -> None:
-    """Send entries until the member has got all, or must respond first."""
+    """Send entries until the member has got all, or must respond first.
+
+    A member that is far behind gets only ``CATCH_UP_APPENDS`` now, and the next ones after any response.
+    Reading and encoding all that it lacks would keep the leader from its clients.  But it always gets more
+    entries than are uncommitted, so it gains on the leader however fast clients write.
+    """
     log = state.log
-    while not progress.is_paused():
+    enough_index = progress.next_index + log.last_index - log.commit_index
+    count = 0
+    while not progress.is_paused() and (count < CATCH_UP_APPENDS or progress.next_index <= enough_index):
+        count += 1
         if not send_append(state, to_id, progress) or progress.next_index > log.last_index:
             return
 
@@ -86,9 +101,8 @@ def send_append(state: RaftState, to_id: MemberId, progress: Progress, *, with_e
     try:
         prev_term = log.term(next_index - 1)
         if with_entries and next_index <= log.last_index:
-            entries, size_bytes = log.slice(
-                next_index, log.last_index, state.config.max_size_per_message_bytes
-            )
+            last_index = min(log.last_index, next_index + APPEND_ENTRIES - 1)
+            entries, size_bytes = log.slice(next_index, last_index, state.config.max_size_per_message_bytes)
         else:
             entries, size_bytes = (), 0
     except CompactedError:

@@ -5,6 +5,7 @@ from kvnode.raft.errors import ImpossibleMessageError, RaftInvariantError
 from kvnode.raft.events import TruncatedLog
 from kvnode.raft.messages import AppendEntries, AppendEntriesResponse
 from kvnode.raft.progress import ProgressState
+from kvnode.raft.replication import APPEND_ENTRIES, CATCH_UP_APPENDS
 from kvnode.raft.types import Entry, EntryKind
 from kvtest.raft_world import World, ids, past_entries
 
@@ -353,6 +354,34 @@ def test_the_bytes_in_flight_are_limited():
     assert [len(m.entries) for m in world.sent(AppendEntries) if m.to_id == B] == [2, 1]
     world.settle()
     assert len(world.applied_data(2)) == 4
+
+
+@pytest.mark.parametrize("entry_bytes", [1, 400_000])
+def test_a_member_that_is_far_behind_catches_up_in_small_portions(entry_bytes: int):
+    """And it does so even if clients write more in each turn than such a portion holds."""
+    per_append = min(APPEND_ENTRIES, 2**20 // entry_bytes)
+    portion = [bytes(entry_bytes)] * CATCH_UP_APPENDS * per_append
+    world = led()
+    world.partition([1, 3], [2])
+    world.propose(1, *portion * 4)
+    world.settle()
+    world.heal()
+    world[1].report_unreachable(B)
+    while world[1].status().progress[B].state is not ProgressState.REPLICATE:
+        world.tick(1)
+        for number in (1, 2):
+            world.turn(number)
+            world.deliver_all()
+
+    def sent_in_a_turn() -> int:
+        world.turn(1)
+        return sum(
+            len(m.entries) for m in world.take_network() if isinstance(m, AppendEntries) and m.to_id == B
+        )
+
+    assert sent_in_a_turn() == len(portion)
+    world[1].propose(portion * 2)
+    assert sent_in_a_turn() > 2 * len(portion)
 
 
 def test_an_unreachable_member_is_probed_until_it_answers():
