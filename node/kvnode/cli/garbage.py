@@ -18,6 +18,9 @@ LONG_PAUSE_S: Final = 0.01
 #: How many new containers may exist before the collector visits them.  With the default of 700, it would
 #: visit those of a thousand requests while they are still in use.
 YOUNG_CONTAINERS: Final = 10_000
+#: The thresholds of the two older generations.  With the default of 10, the middle one would hold 120,000
+#: containers while the log grows, which take up to 80 ms.  Full collections stay as rare as by default.
+OLDER_THRESHOLDS: Final = (1, 42)
 
 
 class Collector:
@@ -40,7 +43,7 @@ class Collector:
         gc.enable()
         self._visited_count = 0
         self._threshold = gc.get_threshold()
-        gc.set_threshold(YOUNG_CONTAINERS, *self._threshold[1:])
+        gc.set_threshold(YOUNG_CONTAINERS, *OLDER_THRESHOLDS)
         gc.callbacks.append(self.collected)
 
     def stop(self) -> None:
