@@ -1,5 +1,6 @@
 """The compiled modules of a checkout are used only if they match the sources."""
 
+import ast
 import hashlib
 import json
 import os
@@ -83,3 +84,20 @@ def test_a_source_with_only_a_new_time_still_matches(checkout: Path) -> None:
 
 def test_kvnode_pure_disables_compiled_modules(checkout: Path) -> None:
     assert import_in(checkout, KVNODE_PURE="1").stdout.strip().endswith("counting.py")
+
+
+def test_no_compiled_module_awaits_while_it_handles_an_exception() -> None:
+    """Compiled coroutines share the exception that is being handled, so one may raise another's, or crash."""
+    package = Path(kvnode.__file__).parent
+    listed = (package.parents[1] / "setup.py").read_text().partition('MODULES = """')[2].partition('"""')[0]
+    pauses = [
+        f"{module}:{node.lineno}"
+        for module in listed.split()
+        for statement in ast.walk(ast.parse((package / f"{module}.py").read_text()))
+        if isinstance(statement, ast.Try)
+        for handling in (*statement.handlers, *statement.finalbody)
+        for node in ast.walk(handling)
+        if isinstance(node, ast.Await | ast.AsyncFor | ast.AsyncWith | ast.Yield | ast.YieldFrom)
+    ]
+    assert listed
+    assert not pauses

@@ -76,14 +76,17 @@ class WatchService:
         self.catch_up.stream_opened()
         writer = asyncio.get_running_loop().create_task(stream.write_queued())
         try:
-            await stream.read_requests()
-            # A client without further requests still wants its events.
-            await writer
-        except KvError:
+            try:
+                await stream.read_requests()
+                # A client without further requests still wants its events.
+                await writer
+                return
+            except KvError as error:
+                refusal = error
             # Send earlier responses before the error, if the client reads them.
             stream.close()
             await asyncio.wait({writer}, timeout=LAST_WRITE_S)
-            raise
+            raise refusal
         finally:
             stream.close()
             self.catch_up.stream_closed()
