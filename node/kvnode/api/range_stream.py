@@ -16,7 +16,7 @@ from kvnode.api.port import RpcError, StreamCall
 from kvnode.api.streams import parse
 from kvnode.apply.checks import check_range
 from kvnode.apply.long_range import LongRange
-from kvnode.apply.range_read import encode_slice
+from kvnode.apply.range_read import encode_ending, encode_slice
 from kvnode.apply.ranges import stop_of
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError
@@ -98,8 +98,7 @@ class RangeStreams:
                 )
             left -= size
         # Only the last piece has a header, ``more`` and ``count``.
-        ending = (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
-        await write(self._gate.encoded_header(header_revision), ending)
+        await write(self._gate.encoded_header(header_revision), encode_ending(has_more, count))
 
     async def _count(self, key: bytes, range_end: bytes, revision: int) -> int:
         """Count the keys of a range, in steps if that needs a walk over all of them."""

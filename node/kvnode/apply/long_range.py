@@ -12,13 +12,13 @@ from typing import Final
 
 from kvnode.apply.range_read import (
     KeyVersion,
+    encode_ending,
     encode_pairs,
     has_filter,
     is_by_key,
     sorted_rows,
 )
 from kvnode.apply.ranges import stop_of
-from kvnode.mvcc.records import varint
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.steps import Step
@@ -171,12 +171,7 @@ class LongRange:
         Args:
             header: a serialized response with only the header set.
         """
-        parts = [header, *self._parts]
-        if self._has_more:
-            parts.append(b"\x18\x01")
-        if self.count:
-            parts.append(b"\x20" + varint(self.count))
-        return parts
+        return [header, *self._parts, encode_ending(self._has_more, self.count)]
 
     def _walk_values(self, store: Store) -> None:
         """Walk like ``_walk_slice``, but stop once the values that are to be sorted have many bytes."""

@@ -22,6 +22,7 @@ __all__ = [
     "SHORT_PAIRS",
     "KeyVersion",
     "RangeSlice",
+    "encode_ending",
     "encode_pairs",
     "encode_range",
     "encode_slice",
@@ -105,11 +106,13 @@ def _encode_range(store: Store, request: RangeRequest, limit_bytes: int) -> byte
         if count < wanted:
             raise LongResponseError
         parts.append(pairs)
-    if found.has_more:
-        parts.append(b"\x18\x01")
-    if found.total:
-        parts += (b"\x20", varint(found.total))
+    parts.append(encode_ending(found.has_more, found.total))
     return b"".join(parts)
+
+
+def encode_ending(has_more: bool, count: int) -> bytes:
+    """Return the fields ``more`` and ``count`` of a serialized RangeResponse."""
+    return (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
 
 
 class RangeSlice(NamedTuple):
