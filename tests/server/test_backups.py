@@ -1,14 +1,45 @@
-"""Backups that clients read."""
+"""Snapshots that a member reads for clients and peers."""
 
 import asyncio
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from kvnode.server.snapshots import OpenSnapshot, Snapshots
 from kvnode.server.stats import MemberStats
+from kvtest.served_member import until
+
+
+def snapshots_of(
+    chunks: Callable[[], Iterator[bytes]], close: Callable[[], None], monkeypatch: pytest.MonkeyPatch
+) -> Snapshots:
+    anything: Any = SimpleNamespace(applier=SimpleNamespace(engine=None))
+    snapshots = Snapshots(anything, anything, anything, "", anything, anything, anything, MemberStats())
+    monkeypatch.setattr(snapshots, "open", lambda size: OpenSnapshot(anything, chunks(), 25, close))
+    return snapshots
+
+
+async def test_a_cancelled_snapshot_stays_open_until_the_thread_has_read_its_chunk(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    is_reading, has_read, is_closed = threading.Event(), threading.Event(), threading.Event()
+
+    def chunks() -> Iterator[bytes]:
+        is_reading.set()
+        has_read.wait(30)
+        yield b"chunk"
+
+    first = asyncio.ensure_future(anext(snapshots_of(chunks, is_closed.set, monkeypatch).stream()))
+    await until(is_reading.is_set)
+    first.cancel()
+    await asyncio.wait([first])
+    was_closed_early = is_closed.is_set()
+    has_read.set()
+    await until(is_closed.is_set)
+    assert not was_closed_early
 
 
 async def test_one_thread_reads_the_chunks_of_all_backups(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -24,9 +55,7 @@ async def test_one_thread_reads_the_chunks_of_all_backups(monkeypatch: pytest.Mo
             reading -= 1
             yield b"chunk"
 
-    anything: Any = SimpleNamespace(applier=SimpleNamespace(engine=None))
-    snapshots = Snapshots(anything, anything, anything, "", anything, anything, anything, MemberStats())
-    monkeypatch.setattr(snapshots, "open", lambda size: OpenSnapshot(anything, chunks(), 25, lambda: None))
+    snapshots = snapshots_of(chunks, lambda: None, monkeypatch)
 
     async def read() -> int:
         return len([chunk async for chunk, _ in snapshots.stream()])

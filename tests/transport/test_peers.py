@@ -3,8 +3,7 @@
 import asyncio
 import json
 import socket
-import threading
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 from kvnode.raft.messages import Heartbeat, InstallSnapshot, Message
@@ -152,12 +151,17 @@ async def test_a_call_to_an_unknown_member_fails(pair: Pair) -> None:
     assert caught.value.code == StatusCode.UNAVAILABLE
 
 
+async def chunks_of(*chunks: bytes) -> AsyncIterator[bytes]:
+    for chunk in chunks:
+        yield chunk
+
+
 async def test_a_snapshot_arrives_complete(pair: Pair) -> None:
     one, peers_one, two, _, _ = pair
     metadata = SnapshotMetadata(10, 2, ConfState((MemberId(1), MemberId(2))))
     chunks = [bytes([n]) * 300_000 for n in range(40)]
     message = InstallSnapshot(MemberId(1), MemberId(2), 2, metadata)
-    await peers_one.send_snapshot(message, iter(chunks))
+    await peers_one.send_snapshot(message, chunks_of(*chunks))
     assert two.snapshot == b"".join(chunks)
     assert two.messages == [message]
     assert one.stats.peer(2).sent_bytes > 40 * 300_000
@@ -171,29 +175,8 @@ async def test_the_receiver_of_a_large_snapshot_has_more_time(
     monkeypatch.setattr(peers, "SNAPSHOT_DONE_TIMEOUT_S", 0.0)
     monkeypatch.setattr(peers, "SNAPSHOT_BYTES_PER_S", 1000)
     message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
-    await peers_one.send_snapshot(message, iter([bytes(100_000)]))
+    await peers_one.send_snapshot(message, chunks_of(bytes(100_000)))
     assert two.snapshot == bytes(100_000)
-
-
-async def test_a_cancelled_snapshot_ends_only_after_its_thread_has_read_the_chunk(pair: Pair) -> None:
-    _, peers_one, _, _, _ = pair
-    is_reading, has_read = threading.Event(), threading.Event()
-
-    def chunks() -> Iterator[bytes]:
-        is_reading.set()
-        has_read.wait(30)
-        yield b"x"
-
-    message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
-    sending = asyncio.ensure_future(peers_one.send_snapshot(message, chunks()))
-    await until(is_reading.is_set)
-    sending.cancel()
-    await peers_one.call(2, "echo", b"", 30)  # takes several turns of the event loop
-    has_ended_early = sending.done()
-    has_read.set()
-    await asyncio.wait([sending])
-    assert sending.cancelled()
-    assert not has_ended_early
 
 
 async def test_a_snapshot_goes_to_the_url_that_works(pair: Pair) -> None:
@@ -203,7 +186,7 @@ async def test_a_snapshot_goes_to_the_url_that_works(pair: Pair) -> None:
         peers_one.set_peer(2, [f"http://127.0.0.1:{unused.getsockname()[1]}", url_two])
         await until(lambda: peers_one.connected(2))
         message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
-        await peers_one.send_snapshot(message, iter([b"x"]))
+        await peers_one.send_snapshot(message, chunks_of(b"x"))
     assert two.snapshot == b"x"
 
 
@@ -212,7 +195,7 @@ async def test_the_sender_gets_the_error_of_a_refused_snapshot(pair: Pair) -> No
     two.snapshot_error = ValueError("checksum does not match")
     message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
     with pytest.raises(ConnectionError, match="checksum does not match"):
-        await peers_one.send_snapshot(message, iter([b"x"]))
+        await peers_one.send_snapshot(message, chunks_of(b"x"))
 
 
 async def test_a_message_that_can_not_be_sent_is_reported_at_once(pair: Pair) -> None:
@@ -493,5 +476,5 @@ async def test_a_snapshot_with_a_false_sender_is_refused(pair: Pair) -> None:
     _, peers_one, two, _, _ = pair
     metadata = SnapshotMetadata(10, 2, ConfState((MemberId(1), MemberId(2))))
     with pytest.raises(ConnectionError):
-        await peers_one.send_snapshot(InstallSnapshot(MemberId(3), MemberId(2), 5, metadata), iter([b"x"]))
+        await peers_one.send_snapshot(InstallSnapshot(MemberId(3), MemberId(2), 5, metadata), chunks_of(b"x"))
     assert two.messages == []

@@ -3,7 +3,7 @@
 The real network is ``kvnode.transport``; tests can use another one.
 """
 
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Protocol
 
 from kvnode.raft.messages import InstallSnapshot, Message
@@ -34,7 +34,7 @@ class PeerTransport(Protocol):
             KvError: The member's own error, or UNAVAILABLE when it can't be reached in time.
         """
 
-    async def send_snapshot(self, message: InstallSnapshot, chunks: Iterator[bytes]) -> None:
+    async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> None:
         """Stream a snapshot to ``message.to_id``.  Return once the receiver has stored it durably.
 
         Raises:

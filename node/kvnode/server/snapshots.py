@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple
 
@@ -81,9 +82,9 @@ class Snapshots:
         #: Does all work on a received state until the state is installed or deleted.  So the event loop never
         #: waits for that work, and the database is never closed in the middle of it.
         self._thread = StorageThread(self._loop, "kvnode-received")
-        #: Reads the chunks for clients.  Only one thread, because the event loop may have to wait 5 ms for
-        #: the GIL for every thread that computes.
-        self._reader = ThreadPoolExecutor(1, "kvnode-backups")
+        #: Reads the chunks for clients and peers.  Only one thread, because the event loop may have to wait
+        #: 5 ms for the GIL for every thread that computes.
+        self._reader = ThreadPoolExecutor(1, "kvnode-sent")
         #: Set while the core installs a received state.
         self._installed: asyncio.Future[None] | None = None
         #: The current database and its generation.
@@ -125,19 +126,30 @@ class Snapshots:
         begun_s = self._loop.time()
         snapshot = self.open(CLIENT_CHUNK_BYTES)
         left = snapshot.size_bytes
+        with self._reading(snapshot) as chunks:
+            async for chunk in chunks:
+                left = max(left - len(chunk), 0)
+                yield chunk, left
+        self._stats.snapshot_s.observe(self._loop.time() - begun_s)
+
+    @contextmanager
+    def _reading(self, snapshot: OpenSnapshot) -> Iterator[AsyncIterator[bytes]]:
+        """Read a snapshot in the thread.  Close it at the end, once the thread no longer uses it."""
 
         def read() -> asyncio.Future[bytes | None]:
             return self._loop.run_in_executor(self._reader, next, snapshot.chunks, None)
 
         reading = read()
-        try:
+
+        async def chunks() -> AsyncIterator[bytes]:
+            nonlocal reading
             while (chunk := await asyncio.shield(reading)) is not None:
                 reading = read()  # while the caller sends this chunk
-                left = max(left - len(chunk), 0)
-                yield chunk, left
-            self._stats.snapshot_s.observe(self._loop.time() - begun_s)
+                yield chunk
+
+        try:
+            yield chunks()
         finally:
-            # The thread may still be using the snapshot.
             asyncio.gather(reading, return_exceptions=True).add_done_callback(lambda _: snapshot.close())
 
     def send(self, message: InstallSnapshot) -> None:
@@ -176,11 +188,9 @@ class Snapshots:
     async def _stream_to_peer(self, message: InstallSnapshot) -> Index:
         """Send the current state, which is newer than the one that the core asked for.  Returns its index."""
         snapshot = self.open(PEER_CHUNK_BYTES)
-        try:
+        with self._reading(snapshot) as chunks:
             self._sent_index[message.to_id] = snapshot.metadata.index
-            await self._transport.send_snapshot(message._replace(metadata=snapshot.metadata), snapshot.chunks)
-        finally:
-            snapshot.close()
+            await self._transport.send_snapshot(message._replace(metadata=snapshot.metadata), chunks)
         return snapshot.metadata.index
 
     # Receiving.

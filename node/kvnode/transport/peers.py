@@ -5,7 +5,7 @@ import json
 import logging
 import socket
 import ssl
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any
 
 from kvnode.raft.messages import InstallSnapshot, Message
@@ -15,7 +15,6 @@ from kvnode.server.settings import TlsConfig
 from kvnode.server.stats import PeerStats
 from kvnode.server.tls import ReloadingClientContext, admits_certificates_of, client_context
 from kvnode.status import StatusCode
-from kvnode.transport.chunks import next_chunk
 from kvnode.transport.codec import encode_message, message_parts
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.frames import RESPONSE_HEAD, FrameType, frame, frame_parts, request_frame
@@ -147,7 +146,7 @@ class Peers:
             raise PeerUnreachableError
         return await link.call(method, payload, timeout_s)
 
-    async def send_snapshot(self, message: InstallSnapshot, chunks: Iterator[bytes]) -> None:
+    async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> None:
         link = self._links.get(message.to_id)
         if link is None:
             raise ConnectionError(f"member {message.to_id:x} has no known address")
@@ -163,7 +162,7 @@ class Peers:
         try:
             _write(connection, stats, FrameType.SNAPSHOT_BEGIN, encode_message(message))
             size_bytes = 0
-            while (chunk := await next_chunk(chunks)) is not None:
+            async for chunk in chunks:
                 await connection.drained()
                 _write(connection, stats, FrameType.SNAPSHOT_CHUNK, chunk)
                 size_bytes += len(chunk)
