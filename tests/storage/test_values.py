@@ -22,7 +22,7 @@ from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
 from kvnode.steps import Steps, finish
-from kvnode.storage import garbage
+from kvnode.storage import garbage, values
 from kvnode.storage.engine import ReadView, Snapshot
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
@@ -396,3 +396,14 @@ def test_the_values_of_other_commands_survive_a_broken_one(
     found = [kv.KeyValue.FromString(record) for _, record in revisions(member.state)]
     assert [(pair.key, pair.value) for pair in found] == [(b"a", values[b"a"]), (b"c", values[b"c"])]
     member.close()
+
+
+@pytest.mark.parametrize(("read_s", "expected"), [(0.0001, [2, 8, 32, 22]), (0.008, [2, *[1] * 62])])
+def test_a_slow_disk_gets_fewer_reads_at_once(
+    monkeypatch: pytest.MonkeyPatch, read_s: float, expected: list[int]
+) -> None:
+    counts: list[int] = []
+    monkeypatch.setattr(values, "_read_together", lambda extents: counts.append(len(extents)))
+    monkeypatch.setattr(values, "perf_counter", lambda: sum(counts) * read_s)
+    values._prefetch([(f"file {number}", 0, 20_000) for number in range(64)])
+    assert counts == expected

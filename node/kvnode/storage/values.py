@@ -31,6 +31,7 @@ from contextlib import suppress
 from functools import partial
 from io import FileIO
 from pathlib import Path
+from time import perf_counter
 from typing import Final, NamedTuple, Protocol
 
 import google_crc32c
@@ -87,6 +88,9 @@ _FILES_AT_ONCE: Final = 64
 _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENOENT)
 #: A prefetch ends after this many bytes.
 _PREFETCH_BYTES: Final = 2 << 20
+#: A prefetch gives the disk this much work at a time, because a sync of the log waits behind it.
+_PREFETCH_S: Final = 0.01
+_FIRST_PREFETCH_EXTENTS: Final = 2
 #: Read only from the kernel's cache, where the system can.
 _NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
 #: FALLOC_FL_KEEP_SIZE and FALLOC_FL_PUNCH_HOLE.
@@ -539,17 +543,30 @@ def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
 
 
 def _prefetch(extents: list[tuple[str, int, int]]) -> None:
-    """Read parts of files, each given by path, start and stop.  The disk gets all requests at once."""
+    """Read parts of files, each given by path, start and stop.
+
+    The disk gets as many requests at once as it has just handled in ``_PREFETCH_S``.
+    """
     merged: list[tuple[str, int, int]] = []
     for path, start, stop in sorted(extents):
         is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < _BLOCK_BYTES
         merged.append((path, merged.pop()[1] if is_adjacent else start, stop))
+    count = _FIRST_PREFETCH_EXTENTS
+    while merged:
+        begun_s = perf_counter()
+        _read_together(merged[:count])
+        del merged[:count]
+        # At most four times as many, because these may have been cached.
+        count = max(int(count * _PREFETCH_S / max(perf_counter() - begun_s, _PREFETCH_S / 4)), 1)
+
+
+def _read_together(extents: list[tuple[str, int, int]]) -> None:
     # A file may be gone by now.  Open one at a time, because few descriptors are spare.
     with suppress(OSError):
-        for path, start, stop in merged:
+        for path, start, stop in extents:
             with FileIO(path) as file:
                 os.posix_fadvise(file.fileno(), start, stop - start, os.POSIX_FADV_WILLNEED)
-        for path, start, stop in merged:
+        for path, start, stop in extents:
             with FileIO(path) as file:
                 os.pread(file.fileno(), stop - start, start)
 
