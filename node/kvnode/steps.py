@@ -8,12 +8,23 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeAlias, TypeVar
 
-__all__ = ["ITEMS_PER_STEP", "STEP_KEY_BYTES", "Step", "Steps", "finish", "slices_of", "sort_in_steps"]
+__all__ = [
+    "ITEMS_PER_STEP",
+    "STEP_KEY_BYTES",
+    "Step",
+    "Steps",
+    "finish",
+    "in_order",
+    "slices_of",
+    "sort_in_steps",
+]
 
 #: How many items to sort in one step.  Not ``Final``, so that tests can make the steps shorter.
 ITEMS_PER_STEP = 5000
 #: A step also ends once its keys have this many bytes, because a single key may be as large as a request.
 STEP_KEY_BYTES: Final = 2**20
+#: ``in_order`` sorts this many keys at once, in up to 0.4 s.  A start from a saved index has fewer.
+RUN_KEYS = 300_000
 
 ResultT = TypeVar("ResultT")
 
@@ -46,6 +57,19 @@ def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
         size_bytes += len(key)
     if some:
         yield some
+
+
+def in_order(keys: Iterable[bytes]) -> Iterator[bytes]:
+    """Return the keys in order, and let other threads run while the caller iterates.
+
+    ``sorted`` and compiled loops never release the GIL.  With millions of keys, they would stop the event
+    loop for seconds, even from another thread.
+    """
+    rest = iter(keys)
+    runs: list[list[bytes]] = []
+    while run := sorted(islice(rest, RUN_KEYS)):
+        runs.append(run)
+    return merge(*runs)
 
 
 def sort_in_steps(items: Collection[Any]) -> Steps[list[Any]]:

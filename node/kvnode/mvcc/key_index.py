@@ -31,7 +31,7 @@ from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.index_copy import KeysPiece
 from kvnode.mvcc.key_blocks import Facts, KeyBlocks, items_of
 from kvnode.mvcc.revision import MAIN_SHIFT, NO_REVISION
-from kvnode.steps import STEP_KEY_BYTES
+from kvnode.steps import STEP_KEY_BYTES, in_order
 
 __all__ = ["FLIPS_KEPT", "Flip", "KeyIndex"]
 
@@ -415,7 +415,7 @@ class KeyIndex:
     def _restored(self) -> Iterator[tuple[bytes, Facts]]:
         """Yield the restored keys that are live, in order.  Also stores histories and deleted keys."""
         entries = self._restoring
-        for key in sorted(entries):
+        for key in in_order(entries):
             entry = entries[key]
             if isinstance(entry, int):
                 facts = entry, entry >> MAIN_SHIFT, 1
