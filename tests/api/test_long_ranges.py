@@ -443,6 +443,31 @@ async def test_the_next_page_is_read_before_the_client_asks_for_it(
     assert len(reads) == KEYS
 
 
+@pytest.mark.parametrize("reason", ["size", "disk"])
+async def test_reading_ahead_stops_at_its_limit_and_at_the_disk(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    await fill(served)
+    everything = await served.client.kv("KV/Range", EVERYTHING)
+    late_version = served.member.applier.store.index.latest(b"k040")
+    if reason == "size":
+        monkeypatch.setattr(read_ahead, "LIMIT_BYTES", 1)
+    else:
+        uncached, cached_record = served.member.applier.store.index.latest(b"k030"), Store.cached_record
+        monkeypatch.setattr(
+            Store,
+            "cached_record",
+            lambda store, packed: None if packed == uncached else cached_record(store, packed),
+        )
+        monkeypatch.setattr(MemoryEngine, "plan_prefetch", lambda *_: lambda: None)
+    reads = record_reads(monkeypatch)
+    request = await read_first_page(served, monkeypatch)
+    for _ in range(KEYS):
+        await asyncio.sleep(0)  # more turns than reading the whole page would take
+    assert late_version not in reads
+    assert list((await served.client.kv("KV/Range", request)).kvs) == everything.kvs[PAGE:]
+
+
 async def test_no_page_is_read_ahead_while_another_range_waits(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -41,7 +41,6 @@ LIMIT_BYTES: Final = 64 * 2**20
 
 class _Reading(NamedTuple):
     call: UnaryCall
-    request: RangeRequest | TxnRequest
     range: LongRange | LongTxn
     begun_s: float
     #: Checks the caller's permission.
@@ -81,7 +80,7 @@ class LongRanges:
         ahead = self._read_ahead.take(request) if isinstance(request, RangeRequest) else None
         reads = ahead or _begun(store, request)
         self._held_bytes += reads.held_bytes
-        self._readings.append(_Reading(call, request, reads, store.operations.clock(), check))
+        self._readings.append(_Reading(call, reads, store.operations.clock(), check))
         if len(self._readings) == 1:
             asyncio.get_running_loop().call_soon(self._turn)
 
@@ -126,7 +125,7 @@ class LongRanges:
         except CompactedError as error:
             if reading.range.is_outdated(store):
                 # The client has not asked for this revision, so read the current one.
-                again = _begun(store, reading.request)
+                again = _begun(store, reading.range.request)
                 # Otherwise frequent compactions would never let it finish.
                 store.hold(again)
                 self._readings.append(reading._replace(range=again))

@@ -50,9 +50,11 @@ class ReadAhead:
 
     def take(self, request: RangeRequest) -> LongRange | None:
         """Return the range for ``request`` if it was read ahead.  The caller reads the rest of it."""
-        request.DiscardUnknownFields()  # comparing 2 MB of them would take half a second
         page = self._page
-        if page is None or page.range.request != request:
+        if page is None:
+            return None
+        request.DiscardUnknownFields()  # comparing 2 MB of them would take half a second
+        if page.range.request != request:
             return None
         self._forget()
         page.range.header_revision = self._member.applier.store.read_revision

@@ -51,6 +51,7 @@ class LongTxn:
         self._store = store
         # Enough to read everything once.  Without a limit, 128 ranges could each return all data.
         self._reader = RangeReader(store, store.retained_bytes + MAX_RESPONSE_BYTES)
+        self.request = request
         self._steps = self._read(request)
         self.prefetch: Step = None
         self._succeeded = False
