@@ -398,12 +398,20 @@ def test_the_values_of_other_commands_survive_a_broken_one(
     member.close()
 
 
-@pytest.mark.parametrize(("read_s", "expected"), [(0.0001, [2, 8, 32, 22]), (0.008, [2, *[1] * 62])])
-def test_a_slow_disk_gets_fewer_reads_at_once(
-    monkeypatch: pytest.MonkeyPatch, read_s: float, expected: list[int]
+@pytest.mark.parametrize(
+    ("latency_s", "seek_s", "expected"),
+    [
+        (0, 0.0001, [1, 2, 4, 8, 16, 32, 1]),
+        (0, 0.008, [1, *[2] * 31, 1]),
+        (0.012, 0, [1, 2, 4, 8, 16, 32, 1]),
+    ],
+    ids=["fast", "spinning", "network"],
+)
+def test_a_disk_gets_only_as_many_reads_as_it_handles_at_once(
+    monkeypatch: pytest.MonkeyPatch, latency_s: float, seek_s: float, expected: list[int]
 ) -> None:
     counts: list[int] = []
     monkeypatch.setattr(values, "_read_together", lambda extents: counts.append(len(extents)))
-    monkeypatch.setattr(values, "perf_counter", lambda: sum(counts) * read_s)
+    monkeypatch.setattr(values, "perf_counter", lambda: len(counts) * latency_s + sum(counts) * seek_s)
     values._prefetch([(f"file {number}", 0, 20_000) for number in range(64)])
     assert counts == expected

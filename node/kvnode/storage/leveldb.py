@@ -118,7 +118,7 @@ STATE_OPTIONS: Final = LevelDbOptions(
 
 #: Files with values that stay open for single reads.
 _OPEN_VALUE_FILES: Final = 64
-#: Records in one prefetch.  Looking them up takes the event loop's time.
+#: Records in one prefetch.  Looking them up blocks the event loop.
 _PREFETCH_RECORDS: Final = 64
 #: Values that one write moves from a nearly empty file into LevelDB.
 _MOVED_VALUES: Final = 16

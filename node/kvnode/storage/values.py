@@ -90,7 +90,6 @@ _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENOENT)
 _PREFETCH_BYTES: Final = 2 << 20
 #: A prefetch gives the disk this much work at a time, because a sync of the log waits behind it.
 _PREFETCH_S: Final = 0.01
-_FIRST_PREFETCH_EXTENTS: Final = 2
 #: Read only from the kernel's cache, where the system can.
 _NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
 #: FALLOC_FL_KEEP_SIZE and FALLOC_FL_PUNCH_HOLE.
@@ -545,19 +544,23 @@ def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
 def _prefetch(extents: list[tuple[str, int, int]]) -> None:
     """Read parts of files, each given by path, start and stop.
 
-    The disk gets as many requests at once as it has just handled in ``_PREFETCH_S``.
+    The disk gets them in batches.  Each should take about ``_PREFETCH_S``, judging by the previous one.
     """
     merged: list[tuple[str, int, int]] = []
     for path, start, stop in sorted(extents):
         is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < _BLOCK_BYTES
         merged.append((path, merged.pop()[1] if is_adjacent else start, stop))
-    count = _FIRST_PREFETCH_EXTENTS
+    count, target_s = 1, _PREFETCH_S
     while merged:
         begun_s = perf_counter()
         _read_together(merged[:count])
         del merged[:count]
-        # At most four times as many, because these may have been cached.
-        count = max(int(count * _PREFETCH_S / max(perf_counter() - begun_s, _PREFETCH_S / 4)), 1)
+        took_s = perf_counter() - begun_s
+        if count == 1:
+            # A network disk may be slow for one read, and yet handle many at once.
+            target_s = min(max(2 * took_s, _PREFETCH_S), 3 * _PREFETCH_S)
+        # Grow by at most a factor of two: a fast batch may have come from the cache.
+        count = max(round(count * target_s / max(took_s, target_s / 2)), 1)
 
 
 def _read_together(extents: list[tuple[str, int, int]]) -> None:
