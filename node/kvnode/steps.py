@@ -14,16 +14,17 @@ __all__ = [
     "Step",
     "Steps",
     "finish",
-    "in_order",
     "slices_of",
     "sort_in_steps",
+    "sorted_in_runs",
 ]
 
 #: How many items to sort in one step.  Not ``Final``, so that tests can make the steps shorter.
 ITEMS_PER_STEP = 5000
 #: A step also ends once its keys have this many bytes, because a single key may be as large as a request.
 STEP_KEY_BYTES: Final = 2**20
-#: ``in_order`` sorts this many keys at once, in up to 0.4 s.  A start from a saved index has fewer.
+#: ``sorted_in_runs`` sorts this many keys at once.  A start from a saved index usually has fewer, so it
+#: needs no merge, which is slower.
 RUN_KEYS = 300_000
 
 ResultT = TypeVar("ResultT")
@@ -59,7 +60,7 @@ def slices_of(keys: Iterable[bytes], limit: int) -> Iterator[list[bytes]]:
         yield some
 
 
-def in_order(keys: Iterable[bytes]) -> Iterator[bytes]:
+def sorted_in_runs(keys: Iterable[bytes]) -> Iterator[bytes]:
     """Return the keys in order, and let other threads run while the caller iterates.
 
     ``sorted`` and compiled loops never release the GIL.  With millions of keys, they would stop the event

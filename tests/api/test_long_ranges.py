@@ -444,7 +444,7 @@ async def test_the_next_page_is_read_before_the_client_asks_for_it(
 
 
 @pytest.mark.parametrize("reason", ["size", "disk"])
-async def test_reading_ahead_stops_at_its_limit_and_at_the_disk(
+async def test_reading_ahead_stops_at_the_size_limit_or_an_uncached_value(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     await fill(served)

@@ -82,7 +82,7 @@ class WatchService:
                 await writer
                 return
             except KvError as error:
-                refusal = error
+                refusal = error  # don't await here: compiled coroutines share the current exception
             # Send earlier responses before the error, if the client reads them.
             stream.close()
             await asyncio.wait({writer}, timeout=LAST_WRITE_S)

@@ -18,8 +18,9 @@ LONG_PAUSE_S: Final = 0.01
 #: How many new containers may exist before the collector visits them.  With the default of 700, it would
 #: visit those of a thousand requests while they are still in use.
 YOUNG_CONTAINERS: Final = 10_000
-#: The thresholds of the two older generations.  With the default of 10, the middle one would hold 120,000
-#: containers while the log grows, which take up to 80 ms.  Full collections stay as rare as by default.
+#: The thresholds of the two older generations.  With the default of 10, the middle one would reach 120,000
+#: containers while the log grows, and collecting them takes up to 80 ms.  Full collections stay as rare as by
+#: default, because 3 x 43 is about 12 x 11.
 OLDER_THRESHOLDS: Final = (1, 42)
 
 

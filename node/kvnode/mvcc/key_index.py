@@ -31,7 +31,7 @@ from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.index_copy import KeysPiece
 from kvnode.mvcc.key_blocks import Facts, KeyBlocks, items_of
 from kvnode.mvcc.revision import MAIN_SHIFT, NO_REVISION
-from kvnode.steps import STEP_KEY_BYTES, in_order
+from kvnode.steps import STEP_KEY_BYTES, sorted_in_runs
 
 __all__ = ["FLIPS_KEPT", "Flip", "KeyIndex"]
 
@@ -415,7 +415,7 @@ class KeyIndex:
     def _restored(self) -> Iterator[tuple[bytes, Facts]]:
         """Yield the restored keys that are live, in order.  Also stores histories and deleted keys."""
         entries = self._restoring
-        for key in in_order(entries):
+        for key in sorted_in_runs(entries):
             entry = entries[key]
             if isinstance(entry, int):
                 facts = entry, entry >> MAIN_SHIFT, 1

@@ -25,9 +25,9 @@ __all__ = [
     "withholds_commit",
 ]
 
-#: An append has at most this many entries.  Reading and encoding as many small ones takes some 5 ms.
+#: An append has at most this many entries.  Reading and encoding 2,000 small entries takes about 5 ms.
 APPEND_ENTRIES: Final = 2000
-#: See ``send_appends``.  With more than one, each response puts more appends in flight than it ends.
+#: Appends in one flush for a member that is far behind.  With 1, the number in flight would never grow.
 CATCH_UP_APPENDS: Final = 2
 
 
@@ -75,16 +75,16 @@ def _send_reads(state: RaftState) -> None:
 
 
 def send_appends(state: RaftState, to_id: MemberId, progress: Progress) -> None:
-    """Send entries until the member has got all, or must respond first.
+    """Send a member its next entries, as far as flow control allows.
 
-    A member that is far behind gets only ``CATCH_UP_APPENDS`` now, and the next ones after any response.
-    Reading and encoding all that it lacks would keep the leader from its clients.  But it always gets more
-    entries than are uncommitted, so it gains on the leader however fast clients write.
+    A member that is far behind gets only ``CATCH_UP_APPENDS`` now, because reading and encoding more
+    would keep the leader from its clients.  Its response causes the next flush.  But it may always get more
+    entries than are uncommitted.  Otherwise clients could write faster than it catches up.
     """
     log = state.log
-    enough_index = progress.next_index + log.last_index - log.commit_index
+    min_last_index = progress.next_index + log.last_index - log.commit_index
     count = 0
-    while not progress.is_paused() and (count < CATCH_UP_APPENDS or progress.next_index <= enough_index):
+    while not progress.is_paused() and (count < CATCH_UP_APPENDS or progress.next_index <= min_last_index):
         count += 1
         if not send_append(state, to_id, progress) or progress.next_index > log.last_index:
             return

@@ -319,7 +319,7 @@ def _raft_config(config: NodeConfig, identity: Identity, applier: Applier) -> Ra
         election_timeout_ticks=-(-config.election_timeout_ms // config.heartbeat_interval_ms),
         pre_vote=config.pre_vote,
         # The two limits keep a turn of the event loop short: the first bounds what one turn applies, the
-        # second what it reads from the log for a follower that is behind.
+        # second the bytes that it reads from the log for a follower that is behind.
         max_committed_bytes_per_ready=1 << 20,
         max_inflight_bytes=4 << 20,
         applied_index=applier.applied_index,

@@ -39,7 +39,7 @@ PEER_CHUNK_BYTES = 1 << 20
 CLIENT_CHUNK_BYTES = 512 << 10
 #: How often to check whether a long command is done.  A received state can't replace the current one before.
 APPLY_CHECK_S = 0.01
-#: How long a stopping member waits for clients that still read a snapshot.
+#: How long a stopping member waits for snapshots that are still being read.
 CLOSE_S = 0.5
 
 log = logging.getLogger(__name__)
@@ -84,7 +84,7 @@ class Snapshots:
         self._thread = StorageThread(self._loop, "kvnode-received")
         #: Reads the chunks for clients and peers.  Only one thread, because the event loop may have to wait
         #: 5 ms for the GIL for every thread that computes.
-        self._reader = ThreadPoolExecutor(1, "kvnode-sent")
+        self._reader = ThreadPoolExecutor(1, "kvnode-snapshot-reader")
         #: Set while the core installs a received state.
         self._installed: asyncio.Future[None] | None = None
         #: The current database and its generation.
@@ -126,15 +126,15 @@ class Snapshots:
         begun_s = self._loop.time()
         snapshot = self.open(CLIENT_CHUNK_BYTES)
         left = snapshot.size_bytes
-        with self._reading(snapshot) as chunks:
+        with self._chunks_of(snapshot) as chunks:
             async for chunk in chunks:
                 left = max(left - len(chunk), 0)
                 yield chunk, left
         self._stats.snapshot_s.observe(self._loop.time() - begun_s)
 
     @contextmanager
-    def _reading(self, snapshot: OpenSnapshot) -> Iterator[AsyncIterator[bytes]]:
-        """Read a snapshot in the thread.  Close it at the end, once the thread no longer uses it."""
+    def _chunks_of(self, snapshot: OpenSnapshot) -> Iterator[AsyncIterator[bytes]]:
+        """Read a snapshot in ``_reader``.  Close it at the end, once that thread no longer uses it."""
 
         def read() -> asyncio.Future[bytes | None]:
             return self._loop.run_in_executor(self._reader, next, snapshot.chunks, None)
@@ -188,7 +188,7 @@ class Snapshots:
     async def _stream_to_peer(self, message: InstallSnapshot) -> Index:
         """Send the current state, which is newer than the one that the core asked for.  Returns its index."""
         snapshot = self.open(PEER_CHUNK_BYTES)
-        with self._reading(snapshot) as chunks:
+        with self._chunks_of(snapshot) as chunks:
             self._sent_index[message.to_id] = snapshot.metadata.index
             await self._transport.send_snapshot(message._replace(metadata=snapshot.metadata), chunks)
         return snapshot.metadata.index
@@ -330,7 +330,7 @@ class Snapshots:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def close(self) -> None:
-        """Close the state's databases, unless a client still reads a snapshot."""
+        """Close the state's databases, unless a snapshot is still being read."""
         await asyncio.to_thread(self._thread.close)
         await wait_until(lambda: self._open_count == 0, CLOSE_S)
         if self._open_count == 0:

@@ -358,7 +358,7 @@ def test_the_bytes_in_flight_are_limited():
 
 @pytest.mark.parametrize("entry_bytes", [1, 400_000])
 def test_a_member_that_is_far_behind_catches_up_in_small_portions(entry_bytes: int):
-    """And it does so even if clients write more in each turn than such a portion holds."""
+    """The member also catches up if clients write more than one portion in a turn."""
     per_append = min(APPEND_ENTRIES, 2**20 // entry_bytes)
     portion = [bytes(entry_bytes)] * CATCH_UP_APPENDS * per_append
     world = led()
