@@ -16,7 +16,9 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import Entry, EntryKind, MemberId, SnapshotMetadata
 from kvnode.server.config import NodeConfig
+from kvnode.server.errors import TooManyRequestsError
 from kvnode.server.member import Member
+from kvnode.server.snapshots import MAX_OPEN
 from kvnode.storage import data_dir
 from kvnode.storage.errors import StorageError, StorageFullError
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter
@@ -157,6 +159,33 @@ async def test_a_new_state_survives_the_deletion_of_an_old_one(tmp_path: Path) -
     assert member.applier.applied_index == 60
     await member.stop()
     assert await reopened(tmp_path) == 60
+
+
+@pytest.mark.parametrize("term", [TERM, TERM + 1], ids=["same leader", "next leader"])
+async def test_a_new_transfer_ends_one_whose_sender_is_silent(tmp_path: Path, term: int) -> None:
+    member = await Member.start(config(tmp_path), Silence())  # type: ignore[arg-type]
+    leader = Leader(member)
+    message, chunks = leader.message(30)
+    silent = asyncio.create_task(member.snapshots.receive(message, arriving(chunks, asyncio.Event())))
+    await until(lambda: len(list(tmp_path.glob("state-*"))) == 2)
+    message, chunks = leader.message(60)
+    await asyncio.wait_for(member.snapshots.receive(message._replace(term=term), arriving(chunks)), 60.0)
+    assert member.applier.applied_index == 60
+    with pytest.raises(ConnectionError, match="a newer one"):
+        await silent
+    await member.stop()
+    assert await reopened(tmp_path) == 60
+
+
+async def test_unread_backups_are_limited(tmp_path: Path) -> None:
+    member = await Member.start(config(tmp_path), Silence())  # type: ignore[arg-type]
+    unread = [member.snapshots.open(1 << 10) for _ in range(MAX_OPEN)]
+    with pytest.raises(TooManyRequestsError):
+        await anext(member.snapshots.stream())
+    for backup in unread:
+        backup.close()
+    assert [chunk async for chunk, _ in member.snapshots.stream()]
+    await member.stop()
 
 
 async def test_a_state_that_does_not_fit_on_the_disk_is_refused_without_an_alarm(

@@ -8,17 +8,17 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import NamedTuple
 
 from kvnode.apply.applier import Applier, read_snapshot_header
 from kvnode.raft.messages import InstallSnapshot
-from kvnode.raft.types import Index, MemberId, SnapshotMetadata
+from kvnode.raft.types import Index, MemberId, SnapshotMetadata, Term
 from kvnode.server.config import NodeConfig
 from kvnode.server.consensus import Consensus
 from kvnode.server.disk import free_and_reserve_bytes
-from kvnode.server.errors import StartError
+from kvnode.server.errors import StartError, TooManyRequestsError
 from kvnode.server.polling import wait_until
 from kvnode.server.ports import PeerTransport
 from kvnode.server.reactions import StagedState
@@ -37,6 +37,8 @@ __all__ = ["OpenSnapshot", "Snapshots"]
 PEER_CHUNK_BYTES = 1 << 20
 #: Each chunk takes two turns of the event loop, so with etcd's 32 KiB a busy member would send very slowly.
 CLIENT_CHUNK_BYTES = 512 << 10
+#: Refuse backups while this many snapshots are open.  Each holds about 3 MB, even if its client doesn't read.
+MAX_OPEN = 32
 #: How often to check whether a long command is done.  A received state can't replace the current one before.
 APPLY_CHECK_S = 0.01
 #: How long a stopping member waits for snapshots that are still being read.
@@ -79,6 +81,8 @@ class Snapshots:
         self._sending: dict[int, asyncio.Task[None]] = {}
         self._sent_index: dict[int, Index] = {}
         self._receiving = asyncio.Lock()
+        #: The transfers that hold this lock or wait for it, each with its sender's term.
+        self._transfers: dict[asyncio.Timeout, Term] = {}
         #: Does all work on a received state until the state is installed or deleted.  So the event loop never
         #: waits for that work, and the database is never closed in the middle of it.
         self._thread = StorageThread(self._loop, "kvnode-received")
@@ -123,6 +127,8 @@ class Snapshots:
 
     async def stream(self) -> AsyncIterator[tuple[bytes, int]]:
         """Yield the current state for a backup in chunks, each with an estimate of the bytes that follow."""
+        if self._open_count >= MAX_OPEN:
+            raise TooManyRequestsError
         begun_s = self._loop.time()
         snapshot = self.open(CLIENT_CHUNK_BYTES)
         left = snapshot.size_bytes
@@ -205,7 +211,8 @@ class Snapshots:
         peer = self._stats.peer(message.from_id)
         peer.snapshots_receiving += 1
         try:
-            await self._receive(message, chunks)
+            async with self._until_superseded(message.term):
+                await self._receive(message, chunks)
         except BaseException:
             peer.snapshots_not_received += 1
             raise
@@ -214,6 +221,28 @@ class Snapshots:
             peer.snapshot_receive_s.observe(self._loop.time() - begun_s)
         finally:
             peer.snapshots_receiving -= 1
+
+    @asynccontextmanager
+    async def _until_superseded(self, term: Term) -> AsyncIterator[None]:
+        """End the earlier transfers up to ``term``, and let later ones end this one.
+
+        Their sender has given up or lost its leadership.  If it froze or lost its network, its connection
+        stays open, and the new transfer would wait forever.
+        """
+        for earlier, earlier_term in self._transfers.items():
+            if earlier_term <= term and not earlier.expired():
+                earlier.reschedule(self._loop.time())
+        transfer = asyncio.timeout(None)
+        try:
+            async with transfer:
+                self._transfers[transfer] = term
+                yield
+        except TimeoutError:
+            if not transfer.expired():
+                raise
+            raise ConnectionError("a leader has begun to send a newer one") from None
+        finally:
+            del self._transfers[transfer]
 
     async def _receive(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> None:
         async with self._receiving:
