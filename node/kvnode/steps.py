@@ -66,20 +66,21 @@ def sorted_in_runs(keys: Iterable[bytes]) -> Iterator[bytes]:
     ``sorted`` and compiled loops never release the GIL.  With millions of keys, they would stop the event
     loop for seconds, even from another thread.
     """
-    rest = iter(keys)
-    runs: list[list[bytes]] = []
-    while run := sorted(islice(rest, RUN_KEYS)):
-        runs.append(run)
-    return merge(*runs)
+    return merge(*_sorted_runs(keys, RUN_KEYS))
+
+
+def _sorted_runs(items: Iterable[Any], size: int) -> Iterator[list[Any]]:
+    rest = iter(items)
+    while run := sorted(islice(rest, size)):
+        yield run
 
 
 def sort_in_steps(items: Collection[Any]) -> Steps[list[Any]]:
     """Return a sorted list.  Sorting 100,000 keys at once would take up to 0.15 s."""
     if len(items) <= ITEMS_PER_STEP:
         return sorted(items)
-    rest = iter(items)
     runs: list[list[Any]] = []
-    while run := sorted(islice(rest, ITEMS_PER_STEP)):
+    for run in _sorted_runs(items, ITEMS_PER_STEP):
         runs.append(run)
         yield None
     merged = merge(*runs)

@@ -27,7 +27,8 @@ __all__ = [
 
 #: An append has at most this many entries.  Reading and encoding 2,000 small entries takes about 5 ms.
 APPEND_ENTRIES: Final = 2000
-#: Appends in one flush for a member that is far behind.  With 1, the number in flight would never grow.
+#: A member that is far behind gets this many appends per flush.  If it got only one for each response, the
+#: leader would never have more than one in flight.
 CATCH_UP_APPENDS: Final = 2
 
 
@@ -78,7 +79,7 @@ def send_appends(state: RaftState, to_id: MemberId, progress: Progress) -> None:
     """Send a member its next entries, as far as flow control allows.
 
     A member that is far behind gets only ``CATCH_UP_APPENDS`` now, because reading and encoding more
-    would keep the leader from its clients.  Its response causes the next flush.  But it may always get more
+    would delay clients' requests.  Its response causes the next flush.  But it may always get more
     entries than are uncommitted.  Otherwise clients could write faster than it catches up.
     """
     log = state.log

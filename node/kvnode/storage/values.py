@@ -88,7 +88,7 @@ _FILES_AT_ONCE: Final = 64
 _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENOENT)
 #: A prefetch ends after this many bytes.
 _PREFETCH_BYTES: Final = 2 << 20
-#: A prefetch gives the disk this much work at a time, because a sync of the log waits behind it.
+#: A batch of reads should take about this long, because a sync of the log may have to wait for it.
 _PREFETCH_S: Final = 0.01
 #: Read only from the kernel's cache, where the system can.
 _NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
@@ -544,7 +544,7 @@ def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
 def _prefetch(extents: list[tuple[str, int, int]]) -> None:
     """Read parts of files, each given by path, start and stop.
 
-    The disk gets them in batches.  Each should take about ``_PREFETCH_S``, judging by the previous one.
+    Read them in batches, and choose the size of each batch by how long the previous one took.
     """
     merged: list[tuple[str, int, int]] = []
     for path, start, stop in sorted(extents):
