@@ -58,8 +58,9 @@ CASES: dict[str, list[Step]] = {
             then=["--user root:root put c/a 1", "--user root:root del c/a"],
             lines=5,
         ),
-        Followed(command="--user alice:alice watch c/ --from-key", watchers=0, lines=0),
-        Followed(command="watch c/a", watchers=0, lines=0),
+        # The member refuses these watches, so etcdctl ends by itself.
+        *by("alice", "watch c/ e", "watch x"),
+        "watch c/a",
     ],
     "leases": [
         *by("root", "lease grant 600", "put x v --lease={lease}"),
