@@ -21,6 +21,8 @@ from setuptools.command.build_ext import build_ext
 NODE = Path("node")
 #: A container may see many more cores than it has memory for compilers.
 MAX_COMPILERS = 8
+#: Without these, each call from one compiled function to another goes through the dynamic linker's table.
+C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
 api/catch_up api/gate api/kv api/watch
@@ -53,7 +55,7 @@ def extensions() -> list:
     from mypyc.build import mypycify  # not at the top: `make demo` runs this file without mypy
 
     os.environ["MYPYPATH"] = str(NODE)
-    return mypycify(
+    found = mypycify(
         [
             "--config-file=",
             "--explicit-package-bases",
@@ -67,6 +69,9 @@ def extensions() -> list:
         group_name="kvnode",
         target_dir="build/mypyc",
     )
+    for extension in found:
+        extension.extra_compile_args = [*extension.extra_compile_args, *C_FLAGS]
+    return found
 
 
 class BuildExtensions(build_ext):
