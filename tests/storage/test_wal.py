@@ -337,6 +337,9 @@ def test_a_power_failure_at_any_moment_leaves_a_state_between_the_last_sync_and_
     if seed % 2:
         # Write records in parts, as is done for large values.
         monkeypatch.setattr(wal, "_LONG_BYTES", 100)
+    if seed % 3:
+        # Write zeros ahead several times in each segment.
+        monkeypatch.setattr(wal, "_ZEROS", bytes(700))
     engine = new_wal(tmp_path / "log")
     states: list[Contents] = [{}]
     #: For each state: how much had happened when its write began, and when its sync had returned.
@@ -525,15 +528,28 @@ def test_without_support_for_synced_writes_each_write_is_followed_by_a_sync(
 def test_a_full_disk_has_its_own_error_and_ends_all_writing(tmp_path: Path) -> None:
     path = tmp_path / "log"
     result = subprocess.run(
-        [sys.executable, full_disk.__file__, "wal", str(path), "50000"],
+        [sys.executable, full_disk.__file__, "wal", str(path), "400000"],
         capture_output=True,
         text=True,
         check=True,
         timeout=60,
     )
     written = int(result.stdout)
-    assert 3 <= written < 12
-    assert sorted(contents(path)) == [b"%04d" % i for i in range(written)]
+    assert 3 <= written < 45
+    # The write that failed may have reached the disk, too.
+    assert set(contents(path)) - {b"%04d" % written} == {b"%04d" % i for i in range(written)}
+
+
+@pytest.mark.parametrize(("size_bytes", "with_zeros"), [(10_000, 2), (40_000, 0)])
+def test_only_small_records_take_zeros_along_and_only_now_and_then(
+    tmp_path: Path, power: PowerLine, size_bytes: int, with_zeros: int
+) -> None:
+    engine = new_wal(tmp_path / "log", segment_bytes=2 << 20)
+    for number in range(40):
+        write(engine, [(b"%d" % number, b"v" * size_bytes)])
+    engine.close()
+    assert sum(data.endswith(b"\0") for what, _, _, data in power.happened if what == "write") == with_zeros
+    assert len(contents(tmp_path / "log")) == 40
 
 
 WRITER = """

@@ -94,6 +94,10 @@ _EMPTY_RECORD_BYTES: Final = _HEADER_BYTES + 1
 #: Values of this size in all are written without joining them, if one call can write so many parts.
 _LONG_BYTES: Final = 16 << 10
 _MAX_PARTS: Final = 512
+#: The first write to a block of reserved space also changes the file's metadata, which doubles the time of a
+#: sync.  So a small record takes zeros along, and the next ones go to blocks that were written before.
+_SMALL_BYTES: Final = 32 << 10
+_ZEROS: Final = bytes(256 << 10)
 #: Attempts to list and open the segments, because another process may delete some meanwhile.
 _MAX_TRIES: Final = 20
 
@@ -167,7 +171,7 @@ class WalBatch:
 class _Segment:
     """An open segment file."""
 
-    __slots__ = ("descriptor", "end", "number", "path", "previous_end", "size", "valid_bytes")
+    __slots__ = ("descriptor", "end", "number", "path", "previous_end", "size", "valid_bytes", "written_end")
 
     def __init__(self, path: str, number: int, previous_end: int, size: int, descriptor: int) -> None:
         self.path = path
@@ -178,6 +182,8 @@ class _Segment:
         self.descriptor = descriptor
         #: Where the records of this segment end so far.
         self.end = _SEGMENT_HEAD_BYTES
+        #: Where the bytes end that this process has written: records, and zeros after them.
+        self.written_end = 0
         #: Bytes of the keys whose newest value is in this segment, and of these values.
         self.valid_bytes = 0
 
@@ -363,7 +369,8 @@ class WalEngine:
         finally:
             with self._lock:
                 self._is_writing = False
-                self._written.notify_all()
+                if self._is_closed:
+                    self._written.notify_all()
 
     def close(self) -> None:
         """Close all files after the current write has ended.  Idempotent."""
@@ -435,7 +442,13 @@ class WalEngine:
             segment = self._next_segment(size)
         at = segment.end
         header = _header(segment.number, at, flags, count, key_bytes, batch.value_bytes, batch.crc)
-        self._write_at(segment, [header, *batch.parts], size, at, flags)
+        parts, end = [header, *batch.parts], at + size
+        if end > segment.written_end:
+            if flags & _SYNCED and size < _SMALL_BYTES:
+                parts.append(_ZEROS[: segment.size - end])
+                end += len(parts[-1])
+            segment.written_end = end
+        self._write_at(segment, parts, end - at, at, flags)
         record = _Record(segment, at + _HEADER_BYTES, body_bytes, batch.crc)
         with self._lock:
             segment.end = at + size
