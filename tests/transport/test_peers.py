@@ -179,6 +179,22 @@ async def test_the_receiver_of_a_large_snapshot_has_more_time(
     assert two.snapshot == bytes(100_000)
 
 
+async def test_the_receiver_gives_up_a_snapshot_whose_sender_is_silent(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    _, peers_one, two, _, _ = pair
+    monkeypatch.setattr(listener, "SNAPSHOT_CHUNK_TIMEOUT_S", 0.01)
+
+    async def stalling() -> AsyncIterator[bytes]:
+        yield b"x"
+        await until(lambda: "has sent nothing" in caplog.text)
+
+    message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
+    with pytest.raises(ConnectionError, match="has sent nothing"):
+        await peers_one.send_snapshot(message, stalling())
+    assert not two.messages
+
+
 async def test_a_snapshot_goes_to_the_url_that_works(pair: Pair) -> None:
     _, peers_one, two, _, url_two = pair
     with socket.socket() as unused:

@@ -35,6 +35,10 @@ MAX_UNIDENTIFIED = 256
 #: Stop reading from the connection while this many snapshot chunks wait for the disk.
 SNAPSHOT_QUEUE_CHUNKS = 16
 
+#: Give up a snapshot whose next chunk doesn't arrive in this time.  Its sender may have frozen or lost its
+#: network, and the unfinished copy takes disk space.
+SNAPSHOT_CHUNK_TIMEOUT_S = 60.0
+
 log = logging.getLogger(__name__)
 
 
@@ -127,7 +131,11 @@ class _Chunks:
         queue, connection = self._queue, self._connection
         if queue.qsize() < SNAPSHOT_QUEUE_CHUNKS and not connection.is_closed:
             connection.transport.resume_reading()
-        chunk = await queue.get()
+        try:
+            async with asyncio.timeout(SNAPSHOT_CHUNK_TIMEOUT_S):
+                chunk = await queue.get()
+        except TimeoutError:
+            raise ConnectionError(f"its sender has sent nothing for {SNAPSHOT_CHUNK_TIMEOUT_S:g} s") from None
         if chunk is None:
             raise StopAsyncIteration
         return chunk
