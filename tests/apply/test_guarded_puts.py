@@ -3,11 +3,13 @@
 The same transaction goes the long way if it compares each key as a range of one.  Both must end alike.
 """
 
+from collections.abc import Iterator
+
 import hypothesis.strategies as st
 import pytest
 from hypothesis import given
 from kvnode.apply.checks import UNLIMITED_OPS, guarded_puts
-from kvnode.apply.updates import read_update
+from kvnode.apply.updates import read_put, read_update
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.status import KvError
 from kvtest.state_machine import StateMachine
@@ -113,13 +115,27 @@ def test_a_write_of_kube_apiserver_goes_the_short_way(
     assert guarded_puts(request, 128) == [request.success[0].request_put]
 
 
-@pytest.mark.parametrize("reads", [False, True])
-def test_whatever_is_taken_for_an_update_means_the_same_to_protobuf(reads: bool) -> None:
-    usual = _update(b"k", 300, b"\x18\x01\x18\x01", reads).SerializeToString()
+def _mutations(usual: bytes) -> Iterator[bytes]:
+    """Yield ``usual`` with each byte changed, added or removed, and cut off at each place."""
     for at in range(len(usual) + 1):
         for new in (b"", *(bytes([octet]) for octet in range(256))):
             for rest in (b"", usual[at:], usual[at + 1 :]):
-                payload = usual[:at] + new + rest
-                if (update := read_update(payload))[0]:
-                    parsed = rpc.TxnRequest.FromString(payload)
-                    assert parsed == _update(*update, bool(parsed.failure)), payload
+                yield usual[:at] + new + rest
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_whatever_is_taken_for_an_update_means_the_same_to_protobuf(reads: bool) -> None:
+    for payload in _mutations(_update(b"k", 300, b"\x18\x01\x18\x01", reads).SerializeToString()):
+        if (update := read_update(payload))[0]:
+            parsed = rpc.TxnRequest.FromString(payload)
+            assert parsed == _update(*update, bool(parsed.failure)), payload
+
+
+@pytest.mark.parametrize("value", [b"\x18\x01\x20\x01", b"v" * 128], ids=["like options", "long"])
+def test_whatever_is_taken_for_a_plain_put_means_the_same_to_protobuf(value: bytes) -> None:
+    usual = rpc.PutRequest(key=b"k", value=value).SerializeToString()
+    assert read_put(usual) == (b"k", len(usual) - len(value))
+    for payload in _mutations(usual):
+        key, value_at = read_put(payload)
+        if key:
+            assert rpc.PutRequest.FromString(payload) == rpc.PutRequest(key=key, value=payload[value_at:])

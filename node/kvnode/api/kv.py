@@ -36,7 +36,7 @@ from kvnode.apply.long_range import LONG_BYTES, is_long
 from kvnode.apply.long_txn import is_long_txn
 from kvnode.apply.range_read import encode_range
 from kvnode.apply.txn import check_comparisons, execute_read_txn
-from kvnode.apply.updates import read_update
+from kvnode.apply.updates import read_put, read_update
 from kvnode.mvcc.errors import LongResponseError
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
@@ -112,6 +112,9 @@ class KvService:
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
+        if read_put(payload)[0]:
+            self._propose(CommandKind.PUT, payload, call)
+            return
         request = PutRequest.FromString(payload)
         check_put(request)
         self._propose(CommandKind.PUT, payload, call, copies=1 if request.ignore_value else 0)

@@ -56,7 +56,7 @@ from kvnode.apply.txn import (
     holds,
     write_branch,
 )
-from kvnode.apply.updates import read_update
+from kvnode.apply.updates import read_put, read_update
 from kvnode.apply.writes import KeyWriter
 from kvnode.auth.store import AuthStore
 from kvnode.lease.errors import LeaseNotFoundError
@@ -445,13 +445,15 @@ class Applier:
         handlers = self._handlers
         is_local = self.is_local
         operations = self.store.operations
-        clock, count = operations.clock, operations.applied
+        clock = operations.clock
         begun_s = clock()
         until_s = self._step_until_s
         as_user = int(CommandKind.AS_USER)
         unpack = COMMAND_HEADER.unpack_from
-        header_size = COMMAND_HEADER.size
+        header_size: int = COMMAND_HEADER.size
         end = len(data)
+        kind: int  # compiled code compares numbers faster if it knows their type
+        length: int
         while position < end:
             start = position + header_size
             if start > end:
@@ -479,7 +481,7 @@ class Applier:
             if kind == as_user and length > AS_USER_KIND_OFFSET and position <= end:
                 kind = data[start + AS_USER_KIND_OFFSET]  # count the command inside
             ended_s = clock()
-            count(kind, not isinstance(result, KvError), ended_s - begun_s)
+            operations.applied(kind, result is None or not isinstance(result, KvError), ended_s - begun_s)
             if ended_s > until_s:
                 self._is_late = True
                 return position
@@ -497,14 +499,19 @@ class Applier:
     def _put(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self.is_corrupt or self._has_no_space:
             return self._alarm_error()
-        request = parse(PutRequest, payload)
-        check_put(request)
-        if request.lease or request.ignore_value or request.ignore_lease:
+        response = PutResponse() if wants_answer else None
+        key, value_at = read_put(payload)
+        if key:
+            self._writer.set(key, payload[value_at:], 0)
+            if response is not None:
+                response.header.revision = self.store.read_revision
+        else:
+            request = parse(PutRequest, payload)
+            check_put(request)
             refusal = self._writer.refusal(request)
             if refusal is not None:
                 return refusal
-        response = PutResponse() if wants_answer else None
-        self._writer.put(request, response)
+            self._writer.put(request, response)
         self.store.commit()
         return response
 

@@ -1,16 +1,16 @@
-"""Recognizes the transaction with which Kubernetes creates and updates objects, without parsing it.
+"""Recognizes the two most common writes without parsing them: a plain put, and an update by Kubernetes.
 
 Nearly all writes of a kube-apiserver have this form: if a key's mod revision is N, put the key, else read it.
 Parsing and checking it with protobuf takes longer than the put, and every member has to do it.
 
-Only the usual encoding is recognized.  Any other transaction is parsed, with the same result.
+Only the usual encoding is recognized.  Any other request is parsed, with the same result.
 """
 
 from typing import Final
 
 from kvnode.mvcc.records import length_prefixed
 
-__all__ = ["read_update"]
+__all__ = ["read_put", "read_update"]
 
 #: The tags of fields 1, 2 and 3, if they contain bytes or a message.
 _FIRST: Final = 0x0A
@@ -19,6 +19,13 @@ _THIRD: Final = 0x1A
 #: In a Compare: the field ``target`` with the value MOD, and the tag of ``mod_revision``.
 _TARGET_MOD: Final = b"\x10\x02"
 _MOD_REVISION: Final = 0x30
+
+
+def read_put(payload: bytes) -> tuple[bytes, int]:
+    """Return the key of a put without options, and where its value begins.  For other puts, no key."""
+    key_at, key_end = _field(payload, 0, _FIRST)  # PutRequest.key
+    value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
+    return payload[key_at:key_end] if end == len(payload) else b"", value_at
 
 
 def read_update(payload: bytes) -> tuple[bytes, int, bytes]:

@@ -375,8 +375,8 @@ def _facts(block: bytes, at: int) -> Facts:
 
 
 def _uint32(block: bytes, at: int) -> int:
-    # Compiled, this takes a tenth of the time of ``int.from_bytes`` or ``struct``.
-    return block[at] | block[at + 1] << 8 | block[at + 2] << 16 | block[at + 3] << 24
+    # Compiled, this takes a tenth of the time of ``int.from_bytes`` or ``struct``.  Shifts would be calls.
+    return block[at] + 256 * (block[at + 1] + 256 * (block[at + 2] + 256 * block[at + 3]))
 
 
 def _uint64(block: bytes, at: int) -> int:

@@ -6,6 +6,7 @@ indexes count up from ``prev_index + 1``.  An append that only announces a commi
 """
 
 import struct
+from typing import Final
 
 from kvnode.raft.errors import ConfChangeFormatError
 from kvnode.raft.messages import (
@@ -36,16 +37,16 @@ from kvnode.raft.types import (
 
 __all__ = ["MessageError", "decode_message", "encode_message", "message_parts"]
 
-_HEAD = struct.Struct(">BQQQ")
-_APPEND = struct.Struct(">QQQI")
-_ENTRY = struct.Struct(">QBI")
-_APPEND_RESPONSE = struct.Struct(">Q?QQ")
-_U64 = struct.Struct(">Q")
-_U32 = struct.Struct(">I")
-_VOTE = struct.Struct(">QQ??")
-_VOTE_RESPONSE = struct.Struct(">??")
-_SNAPSHOT = struct.Struct(">QQ")
-_KINDS = {int(kind): kind for kind in EntryKind}
+_HEAD: Final = struct.Struct(">BQQQ")
+_APPEND: Final = struct.Struct(">QQQI")
+_ENTRY: Final = struct.Struct(">QBI")
+_APPEND_RESPONSE: Final = struct.Struct(">Q?QQ")
+_U64: Final = struct.Struct(">Q")
+_U32: Final = struct.Struct(">I")
+_VOTE: Final = struct.Struct(">QQ??")
+_VOTE_RESPONSE: Final = struct.Struct(">??")
+_SNAPSHOT: Final = struct.Struct(">QQ")
+_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 #: The format has room for two more groups of members, which are always empty.

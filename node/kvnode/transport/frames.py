@@ -8,6 +8,7 @@ the checksum covers the same bytes.  TCP's own checksum misses about one error i
 import struct
 from collections.abc import Iterator
 from enum import IntEnum
+from typing import Final
 
 import google_crc32c
 
@@ -28,15 +29,16 @@ __all__ = [
     "request_frame",
 ]
 
-_HEAD = struct.Struct(">IIB")
-_LENGTH = struct.Struct(">I")
+_HEAD: Final = struct.Struct(">IIB")
+_LENGTH: Final = struct.Struct(">I")
+_LENGTH_BYTES: Final = _LENGTH.size
 #: At the start of a REQUEST's body: call ID, length of the method's name; the name follows.
 REQUEST_HEAD = struct.Struct(">QH")
 #: At the start of a RESPONSE's body: call ID, status code.
 RESPONSE_HEAD = struct.Struct(">QB")
 
 #: Bytes of a frame before its body: length, checksum and type.
-FRAME_HEAD_BYTES = _HEAD.size
+FRAME_HEAD_BYTES: Final = _HEAD.size
 
 #: The method that every member answers at once, with an empty body.
 PING = "ping"
@@ -65,11 +67,11 @@ class FrameType(IntEnum):
     SNAPSHOT_DONE = 10
 
 
-_KINDS = {int(kind): kind for kind in FrameType}
+_KINDS: Final = {int(kind): kind for kind in FrameType}
 #: The CRC of each type's byte, from which a frame's checksum continues.
-_TYPE_CRCS = [google_crc32c.value(bytes((number,))) for number in range(256)]
+_TYPE_CRCS: Final = [google_crc32c.value(bytes((number,))) for number in range(256)]
 #: The parts of a body of at least this size are not joined for its checksum.
-_LONG_BYTES = 4096
+_LONG_BYTES: Final = 4096
 
 
 class FrameError(Exception):
@@ -132,8 +134,8 @@ class FrameReader:
             data = self._rest + data
             self._rest = b""
         size = len(data)
-        while size - position >= _LENGTH.size:
-            (length,) = _LENGTH.unpack_from(data, position)
+        while size - position >= _LENGTH_BYTES:
+            length: int = _LENGTH.unpack_from(data, position)[0]
             if length < 1 or length > self.limit_bytes:
                 raise FrameError(f"frame length {length} is outside 1..{self.limit_bytes}")
             if size - position < FRAME_HEAD_BYTES:

@@ -126,8 +126,10 @@ class Receiver:
         streams = sender.streams
         is_turn_over = False
         unpack = FRAME_HEAD.unpack_from
+        head: tuple[int, int, int, int, int]  # compiled code compares numbers faster if it knows their type
         while end - position >= FRAME_HEAD_BYTES and not is_turn_over:
-            high, low, kind, flags, stream_id = unpack(data, position)
+            head = unpack(data, position)
+            high, low, kind, flags, stream_id = head
             length = high << 16 | low
             if length > MIN_MAX_FRAME_BYTES:
                 raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"frame too large: {length} bytes")
