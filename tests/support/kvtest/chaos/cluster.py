@@ -71,6 +71,10 @@ class Host:
         assert self._clock is not None
         self._clock.set(self._clock_file, ahead_s)
 
+    def states(self) -> set[Path]:
+        """The member's databases. A snapshot arrives in a new one."""
+        return set(self.member.data_dir.glob("state-*"))
+
     def fill(self) -> None:
         """Fill the disk."""
         with (self.disk / _FILLER).open("wb") as file:

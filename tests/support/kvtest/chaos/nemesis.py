@@ -1,10 +1,12 @@
 """Causes faults, one after another, in an order that the seed decides.
 
-Each fault lasts a few seconds, is healed, and ends when all members serve again. Normal maintenance goes on
-at the same time: compaction, defragmentation, snapshots and changes of the leader.
+Each fault lasts a few seconds, is healed, and ends when all members serve again. If it leaves a quorum, the
+cluster must take a write before the healing. Normal maintenance goes on at the same time: compaction,
+defragmentation, snapshots and changes of the leader.
 """
 
 import asyncio
+import itertools
 import random
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -14,15 +16,19 @@ from typing import Final
 from kvclient import KvClientError
 from kvclient.keys import everything
 from kvclient.snapshot_file import save_snapshot
+from kvnode.pb.rpc_pb2 import StatusResponse
 from kvtest.chaos.cluster import Cluster, Host
 from kvtest.chaos.history import Fault, History, now_ns
-from kvtest.processes import wait_until
 
 __all__ = ["FAULTS", "UPKEEP", "Nemesis"]
 
 DAMAGED: Final = 13
 LOST: Final = 10
 REMOVED: Final = 12
+#: A quorum must take a write within this time, whatever the other members do.
+_WRITE_S: Final = 25.0
+#: How long to wait until a member needs a snapshot, and until that begins to arrive.
+_SNAPSHOT_S: Final = 60.0
 
 
 class Nemesis:
@@ -105,7 +111,26 @@ class Nemesis:
         self._fault.takes_quorum = takes_quorum
 
     async def _hold(self, low_s: float = 2.0, high_s: float = 6.0) -> None:
+        """Keep the fault for a while. If it leaves a quorum, also keep it until a write succeeds."""
         await asyncio.sleep(self._chance.uniform(low_s, high_s))
+        fault = self._fault
+        if not fault.takes_quorum and not await self._happens(self._has_written, _WRITE_S):
+            self.problems.append(f"no write for {_WRITE_S:g} s during {fault.kind} ({fault.detail})")
+
+    def _has_written(self) -> bool:
+        """Whether a write has succeeded that began after the fault."""
+        since_ns = self._fault.began_ns
+        calls = itertools.takewhile(lambda call: call.called_ns > since_ns, reversed(self._history.calls))
+        return any(call.has_changed for call in calls)
+
+    @staticmethod
+    async def _happens(condition: Callable[[], bool], within_s: float) -> bool:
+        deadline_s = time.monotonic() + within_s
+        while not condition():
+            if time.monotonic() > deadline_s:
+                return False
+            await asyncio.sleep(0.005)
+        return True
 
     def _healing(self) -> None:
         self._fault.healed_ns = now_ns()
@@ -338,15 +363,35 @@ class Nemesis:
         self._healing()
         await self._cluster.replace(host)
 
-    @staticmethod
-    async def _ends(host: Host, within_s: float) -> bool:
-        try:
-            await asyncio.to_thread(
-                wait_until, lambda: not host.member.is_running, what="it ends", timeout_s=within_s
-            )
-        except TimeoutError:
-            return False
-        return True
+    async def _ends(self, host: Host, within_s: float) -> bool:
+        return await self._happens(lambda: not host.member.is_running, within_s)
+
+    # Snapshots.
+
+    async def _during_snapshot(self, fault: Callable[[list[Host]], Awaitable[None]]) -> None:
+        """Make a follower need a snapshot. While that arrives, cause ``fault`` on one side."""
+        behind = await self._follower()
+        behind.member.kill()
+        others = [host for host in self._all() if host is not behind]
+        last = (await self._cluster.status(await self._cluster.leader()) or StatusResponse()).raftIndex
+        deadline_s = time.monotonic() + _SNAPSHOT_S
+        while time.monotonic() < deadline_s and any(host.member.compacted_index <= last for host in others):
+            await asyncio.sleep(0.2)
+        states = behind.states()
+        behind.start(self._cluster.chance)
+        leader = await self._cluster.leader()
+        is_arriving = await self._happens(lambda: not behind.states() <= states, _SNAPSHOT_S / 4)
+        await fault([leader if self._chance.random() < 0.75 else behind])
+        self._fault.detail += f"; {behind.name} {'was receiving a' if is_arriving else 'needed no'} snapshot"
+
+    async def kill_during_snapshot(self) -> None:
+        await self._during_snapshot(self._kill)
+
+    async def pause_during_snapshot(self) -> None:
+        await self._during_snapshot(self._pause)
+
+    async def cut_during_snapshot(self) -> None:
+        await self._during_snapshot(self._cut)
 
     # The clock.
 
@@ -489,6 +534,9 @@ FAULTS: Final[Mapping[str, Callable[[Nemesis], Awaitable[None]]]] = {
     "full disk": Nemesis.full_disk,
     "corrupt file": Nemesis.corrupt_file,
     "wipe and replace": Nemesis.wipe,
+    "kill during a snapshot": Nemesis.kill_during_snapshot,
+    "pause during a snapshot": Nemesis.pause_during_snapshot,
+    "cut off during a snapshot": Nemesis.cut_during_snapshot,
     "clock jumps": Nemesis.clock_jumps,
     "clocks run wild": Nemesis.clocks_run_wild,
     "grow and shrink": Nemesis.grow_and_shrink,
