@@ -59,7 +59,7 @@ CASES: dict[str, list[Step]] = {
             lines=5,
         ),
         # The member refuses these watches, so etcdctl ends by itself.
-        *by("alice", "watch c/ e", "watch x"),
+        *by("alice", "watch c/ e", "watch x", "watch '' --prefix"),
         "watch c/a",
     ],
     "leases": [

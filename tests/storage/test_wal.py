@@ -525,23 +525,25 @@ def test_without_support_for_synced_writes_each_write_is_followed_by_a_sync(
     assert len(contents(tmp_path / "log")) == 3
 
 
-def test_a_full_disk_has_its_own_error_and_ends_all_writing(tmp_path: Path) -> None:
+# The 31st record lies around byte 275,000, and zeros follow it.
+@pytest.mark.parametrize(("limit_bytes", "kept"), [(275_000, 30), (400_000, 31)], ids=["record", "zeros"])
+def test_a_full_disk_has_its_own_error_and_ends_all_writing(
+    tmp_path: Path, limit_bytes: int, kept: int
+) -> None:
     path = tmp_path / "log"
     result = subprocess.run(
-        [sys.executable, full_disk.__file__, "wal", str(path), "400000"],
+        [sys.executable, full_disk.__file__, "wal", str(path), str(limit_bytes)],
         capture_output=True,
         text=True,
         check=True,
         timeout=60,
     )
-    written = int(result.stdout)
-    assert 3 <= written < 45
-    # The write that failed may have reached the disk, too.
-    assert set(contents(path)) - {b"%04d" % written} == {b"%04d" % i for i in range(written)}
+    assert int(result.stdout) == 30
+    assert sorted(contents(path)) == [b"%04d" % i for i in range(kept)]
 
 
 @pytest.mark.parametrize(("size_bytes", "with_zeros"), [(10_000, 2), (40_000, 0)])
-def test_only_small_records_take_zeros_along_and_only_now_and_then(
+def test_zeros_are_written_ahead_of_short_records_only(
     tmp_path: Path, power: PowerLine, size_bytes: int, with_zeros: int
 ) -> None:
     engine = new_wal(tmp_path / "log", segment_bytes=2 << 20)

@@ -187,10 +187,10 @@ async def test_the_receiver_gives_up_a_snapshot_whose_sender_is_silent(
 
     async def stalling() -> AsyncIterator[bytes]:
         yield b"x"
-        await until(lambda: "has sent nothing" in caplog.text)
+        await until(lambda: "no snapshot data" in caplog.text)
 
     message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
-    with pytest.raises(ConnectionError, match="has sent nothing"):
+    with pytest.raises(ConnectionError, match="no snapshot data"):
         await peers_one.send_snapshot(message, stalling())
     assert not two.messages
 

@@ -112,7 +112,7 @@ class KvService:
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
-        if read_put(payload)[0]:
+        if read_put(payload)[0]:  # a plain put is always valid
             self._propose(CommandKind.PUT, payload, call)
             return
         request = PutRequest.FromString(payload)

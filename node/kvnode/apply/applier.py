@@ -452,7 +452,7 @@ class Applier:
         unpack = COMMAND_HEADER.unpack_from
         header_size: int = COMMAND_HEADER.size
         end = len(data)
-        kind: int  # compiled code compares numbers faster if it knows their type
+        kind: int  # annotated, so that mypyc compares them as native integers
         length: int
         while position < end:
             start = position + header_size
@@ -481,7 +481,7 @@ class Applier:
             if kind == as_user and length > AS_USER_KIND_OFFSET and position <= end:
                 kind = data[start + AS_USER_KIND_OFFSET]  # count the command inside
             ended_s = clock()
-            operations.applied(kind, result is None or not isinstance(result, KvError), ended_s - begun_s)
+            operations.applied(kind, not isinstance(result, KvError), ended_s - begun_s)
             if ended_s > until_s:
                 self._is_late = True
                 return position

@@ -1,7 +1,7 @@
 """Recognizes the two most common writes without parsing them: a plain put, and an update by Kubernetes.
 
 Nearly all writes of a kube-apiserver have this form: if a key's mod revision is N, put the key, else read it.
-Parsing and checking it with protobuf takes longer than the put, and every member has to do it.
+Parsing and checking these requests with protobuf is slow, and every member would have to do it.
 
 Only the usual encoding is recognized.  Any other request is parsed, with the same result.
 """
@@ -22,7 +22,7 @@ _MOD_REVISION: Final = 0x30
 
 
 def read_put(payload: bytes) -> tuple[bytes, int]:
-    """Return the key of a put without options, and where its value begins.  For other puts, no key."""
+    """Return the key and the value's offset.  The key is empty if the put has options or no value."""
     key_at, key_end = _field(payload, 0, _FIRST)  # PutRequest.key
     value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
     return payload[key_at:key_end] if end == len(payload) else b"", value_at

@@ -375,7 +375,8 @@ def _facts(block: bytes, at: int) -> Facts:
 
 
 def _uint32(block: bytes, at: int) -> int:
-    # Compiled, this takes a tenth of the time of ``int.from_bytes`` or ``struct``.  Shifts would be calls.
+    # Compiled, this takes a tenth of the time of ``int.from_bytes`` or ``struct``.
+    # It multiplies, because mypyc compiles ``<<`` to a function call.
     return block[at] + 256 * (block[at + 1] + 256 * (block[at + 2] + 256 * block[at + 3]))
 
 

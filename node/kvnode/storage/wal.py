@@ -5,8 +5,8 @@ and write them two or three more times.  Here, a batch is one record at the end 
 and synced by one system call.  The place of each key's value is kept in memory (some 200 bytes per key).
 
 Segments are files named ``<number>.wal``.  Their size is fixed, and their space reserved, when they are
-created.  So a write needs no new space and does not change the file's size, which keeps its sync short.  A
-record::
+created.  So a write needs no new space and does not change the file's size, which keeps its sync short.  For
+the same reason, zeros are written ahead of short records.  A record::
 
     header   mark, flags, number of operations, bytes of keys, bytes of values, CRC of what follows the
              header, CRC of the header, mark
@@ -94,9 +94,10 @@ _EMPTY_RECORD_BYTES: Final = _HEADER_BYTES + 1
 #: Values of this size in all are written without joining them, if one call can write so many parts.
 _LONG_BYTES: Final = 16 << 10
 _MAX_PARTS: Final = 512
-#: The first write to a block of reserved space also changes the file's metadata, which doubles the time of a
-#: sync.  So a small record takes zeros along, and the next ones go to blocks that were written before.
-_SMALL_BYTES: Final = 32 << 10
+#: The first write to a block of reserved space also changes the file's metadata.  On ext4, that doubles the
+#: time of a short sync.  So a synced record that enters unwritten space is followed by zeros, which the next
+#: records overwrite.  Larger records get no zeros, because writing everything twice would cost them more.
+_MAX_PADDED_BYTES: Final = 32 << 10
 _ZEROS: Final = bytes(256 << 10)
 #: Attempts to list and open the segments, because another process may delete some meanwhile.
 _MAX_TRIES: Final = 20
@@ -182,7 +183,7 @@ class _Segment:
         self.descriptor = descriptor
         #: Where the records of this segment end so far.
         self.end = _SEGMENT_HEAD_BYTES
-        #: Where the bytes end that this process has written: records, and zeros after them.
+        #: End offset of this process's writes, including the zeros.
         self.written_end = 0
         #: Bytes of the keys whose newest value is in this segment, and of these values.
         self.valid_bytes = 0
@@ -369,7 +370,7 @@ class WalEngine:
         finally:
             with self._lock:
                 self._is_writing = False
-                if self._is_closed:
+                if self._is_closed:  # only ``close`` waits
                     self._written.notify_all()
 
     def close(self) -> None:
@@ -444,7 +445,7 @@ class WalEngine:
         header = _header(segment.number, at, flags, count, key_bytes, batch.value_bytes, batch.crc)
         parts, end = [header, *batch.parts], at + size
         if end > segment.written_end:
-            if flags & _SYNCED and size < _SMALL_BYTES:
+            if flags & _SYNCED and size <= _MAX_PADDED_BYTES:
                 parts.append(_ZEROS[: segment.size - end])
                 end += len(parts[-1])
             segment.written_end = end

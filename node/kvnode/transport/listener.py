@@ -135,7 +135,7 @@ class _Chunks:
             async with asyncio.timeout(SNAPSHOT_CHUNK_TIMEOUT_S):
                 chunk = await queue.get()
         except TimeoutError:
-            raise ConnectionError(f"its sender has sent nothing for {SNAPSHOT_CHUNK_TIMEOUT_S:g} s") from None
+            raise ConnectionError(f"no snapshot data arrived for {SNAPSHOT_CHUNK_TIMEOUT_S:g} s") from None
         if chunk is None:
             raise StopAsyncIteration
         return chunk

@@ -126,7 +126,7 @@ class Receiver:
         streams = sender.streams
         is_turn_over = False
         unpack = FRAME_HEAD.unpack_from
-        head: tuple[int, int, int, int, int]  # compiled code compares numbers faster if it knows their type
+        head: tuple[int, int, int, int, int]  # annotated, so that mypyc compares them as native integers
         while end - position >= FRAME_HEAD_BYTES and not is_turn_over:
             head = unpack(data, position)
             high, low, kind, flags, stream_id = head

@@ -71,7 +71,7 @@ class Host:
         assert self._clock is not None
         self._clock.set(self._clock_file, ahead_s)
 
-    def states(self) -> set[Path]:
+    def state_directories(self) -> set[Path]:
         """The member's databases. A snapshot arrives in a new one."""
         return set(self.member.data_dir.glob("state-*"))
 

@@ -1,6 +1,6 @@
 """Causes faults, one after another, in an order that the seed decides.
 
-Each fault lasts a few seconds, is healed, and ends when all members serve again. If it leaves a quorum, the
+Each fault is healed after a few seconds, and ends when all members serve again. If it leaves a quorum, the
 cluster must take a write before the healing. Normal maintenance goes on at the same time: compaction,
 defragmentation, snapshots and changes of the leader.
 """
@@ -16,9 +16,9 @@ from typing import Final
 from kvclient import KvClientError
 from kvclient.keys import everything
 from kvclient.snapshot_file import save_snapshot
-from kvnode.pb.rpc_pb2 import StatusResponse
 from kvtest.chaos.cluster import Cluster, Host
 from kvtest.chaos.history import Fault, History, now_ns
+from kvtest.processes import wait_until
 
 __all__ = ["FAULTS", "UPKEEP", "Nemesis"]
 
@@ -26,9 +26,9 @@ DAMAGED: Final = 13
 LOST: Final = 10
 REMOVED: Final = 12
 #: A quorum must take a write within this time, whatever the other members do.
-_WRITE_S: Final = 25.0
-#: How long to wait until a member needs a snapshot, and until that begins to arrive.
-_SNAPSHOT_S: Final = 60.0
+_WRITE_TIMEOUT_S: Final = 25.0
+#: How long the members may take to compact their logs, and to begin a snapshot for one that is behind.
+_SNAPSHOT_TIMEOUT_S: Final = 120.0
 
 
 class Nemesis:
@@ -111,29 +111,29 @@ class Nemesis:
         self._fault.takes_quorum = takes_quorum
 
     async def _hold(self, low_s: float = 2.0, high_s: float = 6.0) -> None:
-        """Keep the fault for a while. If it leaves a quorum, also keep it until a write succeeds."""
         await asyncio.sleep(self._chance.uniform(low_s, high_s))
+
+    async def _healing(self) -> None:
+        """Record that the healing begins now. If the fault leaves a quorum, wait for a write first."""
         fault = self._fault
-        if not fault.takes_quorum and not await self._happens(self._has_written, _WRITE_S):
-            self.problems.append(f"no write for {_WRITE_S:g} s during {fault.kind} ({fault.detail})")
+        if not fault.takes_quorum and not await self._wait_until(self._has_written, _WRITE_TIMEOUT_S):
+            self.problems.append(f"no write for {_WRITE_TIMEOUT_S:g} s after {fault.kind} ({fault.detail})")
+        fault.healed_ns = now_ns()
 
     def _has_written(self) -> bool:
-        """Whether a write has succeeded that began after the fault."""
+        """Whether any write sent since the fault began has succeeded."""
         since_ns = self._fault.began_ns
         calls = itertools.takewhile(lambda call: call.called_ns > since_ns, reversed(self._history.calls))
         return any(call.has_changed for call in calls)
 
     @staticmethod
-    async def _happens(condition: Callable[[], bool], within_s: float) -> bool:
+    async def _wait_until(condition: Callable[[], bool], within_s: float) -> bool:
         deadline_s = time.monotonic() + within_s
         while not condition():
             if time.monotonic() > deadline_s:
                 return False
             await asyncio.sleep(0.005)
         return True
-
-    def _healing(self) -> None:
-        self._fault.healed_ns = now_ns()
 
     def _all(self) -> list[Host]:
         return list(self._cluster.hosts.values())
@@ -160,7 +160,7 @@ class Nemesis:
         for host in victims:
             host.member.kill()
         await self._hold(0.0, 4.0)
-        self._healing()
+        await self._healing()
         for host in victims:
             host.start(self._cluster.chance)
 
@@ -182,7 +182,7 @@ class Nemesis:
         status = await asyncio.to_thread(leader.member.terminate)
         if status != 0:
             self.problems.append(f"{leader.name} exited with {status} after SIGTERM")
-        self._healing()
+        await self._healing()
         leader.start(self._cluster.chance)
 
     async def _pause(self, victims: list[Host]) -> None:
@@ -191,7 +191,7 @@ class Nemesis:
         for host in victims:
             host.member.pause()
         await self._hold()
-        self._healing()
+        await self._healing()
         for host in victims:
             host.member.resume()
 
@@ -223,7 +223,7 @@ class Nemesis:
             if ways in ("both", "is not heard"):
                 network.drop(name, names)
         await self._hold(3.0, 8.0)
-        self._healing()
+        await self._healing()
         network.heal()
 
     async def cut_leader_from_members(self) -> None:
@@ -247,7 +247,7 @@ class Nemesis:
         for host in self._all():
             self._cluster.network.drop(host.name, self._cluster.others([host]))
         await self._hold(2.0, 5.0)
-        self._healing()
+        await self._healing()
         self._cluster.network.heal()
 
     async def bridge(self) -> None:
@@ -258,7 +258,7 @@ class Nemesis:
             if host is not middle:
                 self._cluster.network.drop(host.name, self._cluster.others([host, middle]))
         await self._hold(3.0, 8.0)
-        self._healing()
+        await self._healing()
         self._cluster.network.heal()
 
     async def loss(self) -> None:
@@ -267,7 +267,7 @@ class Nemesis:
         for host in self._all():
             self._cluster.network.drop(host.name, self._cluster.others([host]), probability=probability)
         await self._hold(4.0, 8.0)
-        self._healing()
+        await self._healing()
         self._cluster.network.heal()
 
     async def short_loss(self) -> None:
@@ -279,7 +279,7 @@ class Nemesis:
         for other in others:
             self._cluster.network.drop(other, [leader.name], probability=0.5)
         await asyncio.sleep(1.0)
-        self._healing()
+        await self._healing()
         self._cluster.network.heal()
 
     async def slow_link(self) -> None:
@@ -287,7 +287,7 @@ class Nemesis:
         self._now(f"{host.name}, {self._cluster.network.delay}")
         self._cluster.network.slow(host.name)
         await self._hold(4.0, 8.0)
-        self._healing()
+        await self._healing()
         self._cluster.network.heal()
 
     async def kill_under_loss(self) -> None:
@@ -299,7 +299,7 @@ class Nemesis:
         self._now(f"{leader.name}, 10% of packets")
         leader.member.kill()
         await self._hold(1.0, 4.0)
-        self._healing()
+        await self._healing()
         leader.start(self._cluster.chance)
         self._cluster.network.heal()
 
@@ -310,7 +310,7 @@ class Nemesis:
         self._now(host.name)
         host.fill()
         await self._hold(3.0, 6.0)
-        self._healing()
+        await self._healing()
         host.free()
         if not await self._ends(host, 2.0):
             return
@@ -345,7 +345,7 @@ class Nemesis:
             )
         self._fault.detail += ", not noticed" if status is None else f", exited with {status}"
         host.member.kill()
-        self._healing()
+        await self._healing()
         await self._cluster.replace(host)
 
     async def wipe(self) -> None:
@@ -360,29 +360,32 @@ class Nemesis:
                 f"{host.name} did not exit with {LOST} on an empty disk: {host.member.returncode}"
             )
             host.member.kill()
-        self._healing()
+        await self._healing()
         await self._cluster.replace(host)
 
     async def _ends(self, host: Host, within_s: float) -> bool:
-        return await self._happens(lambda: not host.member.is_running, within_s)
+        return await self._wait_until(lambda: not host.member.is_running, within_s)
 
     # Snapshots.
 
     async def _during_snapshot(self, fault: Callable[[list[Host]], Awaitable[None]]) -> None:
-        """Make a follower need a snapshot. While that arrives, cause ``fault`` on one side."""
+        """Keep a follower down until it needs a snapshot. During the transfer, give one side ``fault``."""
         behind = await self._follower()
         behind.member.kill()
-        others = [host for host in self._all() if host is not behind]
-        last = (await self._cluster.status(await self._cluster.leader()) or StatusResponse()).raftIndex
-        deadline_s = time.monotonic() + _SNAPSHOT_S
-        while time.monotonic() < deadline_s and any(host.member.compacted_index <= last for host in others):
-            await asyncio.sleep(0.2)
-        states = behind.states()
+        others = [host.member for host in self._all() if host is not behind]
+        last = max([(await asyncio.to_thread(member.status)).raftIndex for member in others])
+        await asyncio.to_thread(
+            wait_until,
+            lambda: all(member.compacted_index > last for member in others),
+            what="the other members compact their logs",
+            timeout_s=_SNAPSHOT_TIMEOUT_S,
+        )
+        known, leader = behind.state_directories(), await self._cluster.leader()
         behind.start(self._cluster.chance)
-        leader = await self._cluster.leader()
-        is_arriving = await self._happens(lambda: not behind.states() <= states, _SNAPSHOT_S / 4)
+        if not await self._wait_until(lambda: not behind.state_directories() <= known, _SNAPSHOT_TIMEOUT_S):
+            self.problems.append(f"no snapshot arrived at {behind.name} within {_SNAPSHOT_TIMEOUT_S:g} s")
         await fault([leader if self._chance.random() < 0.75 else behind])
-        self._fault.detail += f"; {behind.name} {'was receiving a' if is_arriving else 'needed no'} snapshot"
+        self._fault.detail += f", while {behind.name} got a snapshot"
 
     async def kill_during_snapshot(self) -> None:
         await self._during_snapshot(self._kill)
@@ -401,7 +404,7 @@ class Nemesis:
         self._now(f"{host.name} by {ahead_s:+g} s")
         host.set_clock(ahead_s)
         await self._hold()
-        self._healing()
+        await self._healing()
         host.set_clock(0.0)
 
     async def clocks_run_wild(self) -> None:
@@ -410,7 +413,7 @@ class Nemesis:
             for host in self._all():
                 host.set_clock(self._chance.uniform(-3600.0, 3600.0))
             await asyncio.sleep(0.2)
-        self._healing()
+        await self._healing()
         for host in self._all():
             host.set_clock(0.0)
 
@@ -420,7 +423,7 @@ class Nemesis:
         self._now("one more member")
         host = await self._cluster.grow()
         await self._hold(1.0, 3.0)
-        self._healing()
+        await self._healing()
         await self._leave(host)
 
     async def leave_and_come_back(self) -> None:
@@ -434,7 +437,7 @@ class Nemesis:
         if not await self._ends(leader, 30.0) or leader.member.returncode != REMOVED:
             self.problems.append(f"{leader.name} did not exit with {REMOVED}: {leader.member.returncode}")
             leader.member.kill()
-        self._healing()
+        await self._healing()
         leader.member.wipe()
         await self._cluster.join(leader)
 
@@ -454,7 +457,7 @@ class Nemesis:
         try:
             await self._cluster.client.compact(revision, is_physical=True, timeout_s=30.0)
         finally:
-            self._healing()
+            await self._healing()
             away.start(self._cluster.chance)
 
     async def upgrade(self) -> None:
@@ -467,7 +470,7 @@ class Nemesis:
             host.start(self._cluster.chance)
             await self._hold(0.2, 3.0)
             host.member.kill()
-        self._healing()
+        await self._healing()
         host.start(self._cluster.chance)
 
     # Maintenance.
