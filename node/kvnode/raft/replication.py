@@ -27,8 +27,8 @@ __all__ = [
 
 #: An append has at most this many entries.  Reading and encoding 2,000 small entries takes about 5 ms.
 APPEND_ENTRIES: Final = 2000
-#: A member that is far behind gets this many appends per flush.  If it got only one for each response, the
-#: leader would never have more than one in flight.
+#: Appends per flush for a member that is far behind.  With only one, the leader would wait for each response
+#: before it sends the next append.
 CATCH_UP_APPENDS: Final = 2
 
 

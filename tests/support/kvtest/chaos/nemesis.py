@@ -16,6 +16,7 @@ from typing import Final
 from kvclient import KvClientError
 from kvclient.keys import everything
 from kvclient.snapshot_file import save_snapshot
+from kvnode.server import polling
 from kvtest.chaos.cluster import Cluster, Host
 from kvtest.chaos.history import Fault, History, now_ns
 from kvtest.processes import wait_until
@@ -27,7 +28,7 @@ LOST: Final = 10
 REMOVED: Final = 12
 #: A quorum must take a write within this time, whatever the other members do.
 _WRITE_TIMEOUT_S: Final = 25.0
-#: How long the members may take to compact their logs, and to begin a snapshot for one that is behind.
+#: Timeout for each of two waits: for the members to compact their logs, and for a snapshot to start.
 _SNAPSHOT_TIMEOUT_S: Final = 120.0
 
 
@@ -116,7 +117,7 @@ class Nemesis:
     async def _healing(self) -> None:
         """Record that the healing begins now. If the fault leaves a quorum, wait for a write first."""
         fault = self._fault
-        if not fault.takes_quorum and not await self._wait_until(self._has_written, _WRITE_TIMEOUT_S):
+        if not fault.takes_quorum and not await polling.wait_until(self._has_written, _WRITE_TIMEOUT_S):
             self.problems.append(f"no write for {_WRITE_TIMEOUT_S:g} s after {fault.kind} ({fault.detail})")
         fault.healed_ns = now_ns()
 
@@ -125,15 +126,6 @@ class Nemesis:
         since_ns = self._fault.began_ns
         calls = itertools.takewhile(lambda call: call.called_ns > since_ns, reversed(self._history.calls))
         return any(call.has_changed for call in calls)
-
-    @staticmethod
-    async def _wait_until(condition: Callable[[], bool], within_s: float) -> bool:
-        deadline_s = time.monotonic() + within_s
-        while not condition():
-            if time.monotonic() > deadline_s:
-                return False
-            await asyncio.sleep(0.005)
-        return True
 
     def _all(self) -> list[Host]:
         return list(self._cluster.hosts.values())
@@ -363,13 +355,14 @@ class Nemesis:
         await self._healing()
         await self._cluster.replace(host)
 
-    async def _ends(self, host: Host, within_s: float) -> bool:
-        return await self._wait_until(lambda: not host.member.is_running, within_s)
+    @staticmethod
+    async def _ends(host: Host, within_s: float) -> bool:
+        return await polling.wait_until(lambda: not host.member.is_running, within_s)
 
     # Snapshots.
 
     async def _during_snapshot(self, fault: Callable[[list[Host]], Awaitable[None]]) -> None:
-        """Keep a follower down until it needs a snapshot. During the transfer, give one side ``fault``."""
+        """Keep a follower down until it needs a snapshot. Then apply ``fault`` to sender or receiver."""
         behind = await self._follower()
         behind.member.kill()
         others = [host.member for host in self._all() if host is not behind]
@@ -382,7 +375,7 @@ class Nemesis:
         )
         known, leader = behind.state_directories(), await self._cluster.leader()
         behind.start(self._cluster.chance)
-        if not await self._wait_until(lambda: not behind.state_directories() <= known, _SNAPSHOT_TIMEOUT_S):
+        if not await polling.wait_until(lambda: not behind.state_directories() <= known, _SNAPSHOT_TIMEOUT_S):
             self.problems.append(f"no snapshot arrived at {behind.name} within {_SNAPSHOT_TIMEOUT_S:g} s")
         await fault([leader if self._chance.random() < 0.75 else behind])
         self._fault.detail += f", while {behind.name} got a snapshot"
