@@ -164,6 +164,9 @@ class _RenewalStream:
         """Renew once, and retry until ``deadline_s`` on the loop's clock."""
         loop = asyncio.get_running_loop()
         logins_left = _TOKEN_RENEWALS
+        task = asyncio.current_task()
+        assert task is not None
+        cancellations = task.cancelling()  # a cancelled task may renew a lease while it cleans up
         while True:
             try:
                 # Wait for at most half of the remaining time, so that there is time to try another member.
@@ -184,6 +187,8 @@ class _RenewalStream:
                     raise LeaseNotFoundError(_GONE_TEXT, code=StatusCode.NOT_FOUND, endpoint=self._endpoint)
                 return response
             await self._drop()
+            if task.cancelling() > cancellations:
+                raise asyncio.CancelledError  # grpc has raised the stream's error instead
             if logins_left and await self._connections.tokens.renewed_after(failure, self._token):
                 logins_left -= 1
                 continue

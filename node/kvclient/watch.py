@@ -210,6 +210,8 @@ class Watcher:
                 return
             except KvClientError as error:
                 await self._drop()
+                if is_cancelled():  # grpc has raised the stream's error instead
+                    raise asyncio.CancelledError from None
                 if renewals and await self._connections.tokens.renewed_after(error, token):
                     renewals -= 1
                     continue
