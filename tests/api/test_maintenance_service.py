@@ -1,11 +1,14 @@
 """Maintenance as clients see it."""
 
+import asyncio
 import hashlib
+from collections.abc import AsyncIterator
 from typing import cast
 
 import grpc
 import pytest
 from grpc import aio
+from kvnode.api import maintenance
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from kvnode.server.errors import RequestTimeoutError
@@ -86,6 +89,26 @@ async def test_a_snapshot_ends_with_the_checksum_of_all_before(served: ServedMem
     blob = b"".join(part.blob for part in parts[:-1])
     assert parts[-1].blob == hashlib.sha256(blob).digest()
     assert (len(blob) + len(parts[-1].blob)) % 512 == 32  # etcdctl checks this before it keeps the file
+
+
+async def test_a_backup_ends_if_its_client_stops_reading(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closed = asyncio.Event()
+
+    async def endless() -> AsyncIterator[tuple[bytes, int]]:
+        try:
+            while True:
+                yield bytes(2**19), 1
+        finally:
+            closed.set()
+
+    monkeypatch.setattr(served.member.snapshots, "stream", endless)
+    monkeypatch.setattr(maintenance, "STALLED_BACKUP_S", 0.2)
+    stream = served.client.server_stream("/etcdserverpb.Maintenance/Snapshot", pb.SnapshotRequest())
+    await asyncio.wait_for(closed.wait(), 30)
+    with pytest.raises(aio.AioRpcError, match="the client stopped reading"):
+        _ = [part async for part in stream]
 
 
 async def test_health_is_serving_for_the_whole_server_and_unknown_for_parts(served: ServedMember) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+import logging
 from collections.abc import Sequence
+from contextlib import aclosing
 from functools import partial
 from typing import cast
 
@@ -41,6 +44,12 @@ from kvnode.server.errors import NoLeaderError, NotLeaderError
 from kvnode.status import StatusCode
 
 __all__ = ["MaintenanceService"]
+
+#: End a backup if its client takes no chunk for this long.  While a backup is open, the member can't free the
+#: space of compacted values, so a frozen client would fill the quota.
+STALLED_BACKUP_S = 600
+
+log = logging.getLogger(__name__)
 
 
 class MaintenanceService:
@@ -148,10 +157,11 @@ class MaintenanceService:
             break
         digest = hashlib.sha256()
         version = str(self._member.applier.cluster_version.version)
-        async for chunk, remaining_bytes in self._member.snapshots.stream():
-            digest.update(chunk)
-            part = SnapshotResponse(remaining_bytes=remaining_bytes, blob=chunk, version=version)
-            await call.write(part.SerializeToString())
+        async with aclosing(self._member.snapshots.stream()) as chunks:
+            async for chunk, remaining_bytes in chunks:
+                digest.update(chunk)
+                part = SnapshotResponse(remaining_bytes=remaining_bytes, blob=chunk, version=version)
+                await _send_part(call, part)
         last = SnapshotResponse(remaining_bytes=0, blob=digest.digest(), version=version)
         await call.write(last.SerializeToString())
 
@@ -195,3 +205,13 @@ class MaintenanceService:
             AlarmMember(memberID=member_id, alarm=AlarmType.ValueType(alarm))
             for member_id, alarm in self._member.applier.alarms.raised(kind)
         ]
+
+
+async def _send_part(call: StreamCall, part: SnapshotResponse) -> None:
+    try:
+        async with asyncio.timeout(STALLED_BACKUP_S):
+            await call.write(part.SerializeToString())
+    except TimeoutError:
+        text = f"the member ended the backup, because the client stopped reading it for {STALLED_BACKUP_S} s"
+        log.warning(text)
+        raise RpcError(StatusCode.ABORTED, text) from None

@@ -6,7 +6,7 @@ core has installed the snapshot.  Each database is a generation of the state.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
@@ -125,7 +125,7 @@ class Snapshots:
 
         return OpenSnapshot(header.metadata, iter(writer), writer.size_bytes, close)
 
-    async def stream(self) -> AsyncIterator[tuple[bytes, int]]:
+    async def stream(self) -> AsyncGenerator[tuple[bytes, int], None]:
         """Yield the current state for a backup in chunks, each with an estimate of the bytes that follow."""
         if self._open_count >= MAX_OPEN:
             raise TooManyRequestsError
