@@ -201,10 +201,13 @@ class Load:
         for task in done:
             task.result()
 
-    async def finish_calls(self) -> None:
-        """Let the current calls end, and raise unexpected errors of the clients."""
+    async def finish_calls(self) -> list[str]:
+        """Let the current calls end, and raise unexpected errors of the clients. Return the problems."""
         self._is_ending.set()
-        await asyncio.gather(*self._tasks)
+        done, hanging = await asyncio.wait(self._tasks, timeout=2 * _LOCK_PATIENCE_S)
+        for task in done:
+            task.result()
+        return [f"a client hangs: {task}" for task in hanging]
 
     async def finish_watches(self, revision: int, timeout_s: float = 60.0) -> list[str]:
         """Wait until all watches have received everything up to ``revision``. Return the problems."""

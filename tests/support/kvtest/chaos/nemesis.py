@@ -57,7 +57,8 @@ class Nemesis:
         """Cause each kind of fault once, in random order, and start over."""
         ends_s = time.monotonic() + duration_s
         await asyncio.sleep(3.0)
-        kinds: list[str] = []
+        # Upgrade one member first, so that the other faults meet both versions.
+        kinds = [kind for kind in self._kinds if kind == "upgrade" and self._is_possible(kind)]
         while time.monotonic() < ends_s:
             if not kinds:
                 kinds = [kind for kind in self._kinds if self._is_possible(kind)]
@@ -362,8 +363,11 @@ class Nemesis:
     # Snapshots.
 
     async def _during_snapshot(self, fault: Callable[[list[Host]], Awaitable[None]]) -> None:
-        """Keep a follower down until it needs a snapshot. Then apply ``fault`` to sender or receiver."""
+        """Keep a member down until it needs a snapshot. Then apply ``fault`` to sender or receiver."""
         behind = await self._follower()
+        upgraded = [host for host in self._all() if not host.former]
+        if behind.former and upgraded:  # in 0.1.0, a stalled snapshot blocks all later ones
+            behind = self._chance.choice(upgraded)
         behind.member.kill()
         others = [host.member for host in self._all() if host is not behind]
         last = max([(await asyncio.to_thread(member.status)).raftIndex for member in others])

@@ -93,7 +93,7 @@ async def run(settings: Settings) -> Outcome:
             outcome.add("members serve again", [str(error)])
         outcome.add("members recover and exit as they should", nemesis.problems)
         if not outcome.violations:
-            await load.finish_calls()
+            outcome.add("clients end", await load.finish_calls())
             await _at_peace(cluster, load, nemesis, outcome)
     finally:
         await cluster.close()
