@@ -4,17 +4,17 @@ Services or Jobs, because Kubernetes deletes them together with their owner.
 */}}
 {{- define "kvcluster.rules" -}}
 - apiGroups: [kvcluster.dev]
-  resources: [kvclusters]
+  resources: [kvclusters, kvusers]
   verbs: [get, list, watch, patch]
 - apiGroups: [kvcluster.dev]
   resources: [kvsnapshots]
   verbs: [get, list, watch]
 - apiGroups: [kvcluster.dev]
-  resources: [kvclusters/status, kvsnapshots/status]
+  resources: [kvclusters/status, kvsnapshots/status, kvusers/status]
   verbs: [patch]
 # Needed to set blockOwnerDeletion in the owner references of other objects.
 - apiGroups: [kvcluster.dev]
-  resources: [kvclusters/finalizers, kvsnapshots/finalizers]
+  resources: [kvclusters/finalizers, kvsnapshots/finalizers, kvusers/finalizers]
   verbs: [update]
 - apiGroups: [apps]
   resources: [statefulsets]
@@ -37,10 +37,10 @@ Services or Jobs, because Kubernetes deletes them together with their owner.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, list, watch, patch, delete]
-# The certificates and passwords with which the operator connects to members.
+# Certificates and passwords. The operator reads Secrets by name, and writes only those that it has created.
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get]
+  verbs: [get, create, update, patch, delete]
 - apiGroups: [""]
   resources: [events]
   verbs: [create, list]
