@@ -11,6 +11,7 @@ from kvoperator.cluster.plan.network import network_annotations
 from kvoperator.cluster.plan.origin import is_copy
 from kvoperator.errors import KubeConflictError, KubeNotFoundError
 from kvoperator.model import names
+from kvoperator.model.age import age_annotations
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.spec import ClusterSpec, Retention
@@ -78,6 +79,7 @@ def _missing_annotations(
         return {}
     wanted = {names.ANNOTATION_IDENTITY: f"{observed.namespace}/{hex_id(observed.status.cluster_id)}"}
     wanted |= network_annotations(spec, observed)
+    wanted |= age_annotations(observed.has_new_defaults, observed.annotations)
     if status.images is not None:
         wanted[names.ANNOTATION_DEFAULT_IMAGE] = status.images.node
     present = cluster["metadata"].get("annotations") or {}

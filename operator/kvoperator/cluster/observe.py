@@ -27,6 +27,7 @@ from kvoperator.clients.member import MemberReport
 from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workload_from
 from kvoperator.errors import KubeRefusedError, OperatorError
 from kvoperator.model import names
+from kvoperator.model.age import has_new_defaults
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed, SnapshotSource
 from kvoperator.model.spec import ClusterSpec, TlsSpec
@@ -89,6 +90,7 @@ async def observe_objects(
         generation=int(metadata.get("generation", 0)),
         resource_version=metadata["resourceVersion"],
         annotations=annotations,
+        has_new_defaults=has_new_defaults(cluster, stateful_set, [*pods, *claims]),
         status=parse_previous_status(name, cluster.get("status") or {}),
         default_images=replace(default_images, node=node_image),
         children=live,

@@ -19,6 +19,7 @@ from kvoperator.manifests.images import node_image
 from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
+from kvoperator.model.age import age_annotations
 from kvoperator.model.observed import Role
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.status import Images
@@ -142,6 +143,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     }
     pod_annotations = {
         **spec.pod.annotations,
+        **age_annotations(spec.has_new_defaults),
         names.ANNOTATION_SPEC_HASH: spec_hash(spec, inputs.images, inputs.restarted_at),
         names.ANNOTATION_INITIAL_CLUSTER: initial_cluster(inputs),
         names.ANNOTATION_INITIAL_STATE: inputs.initial_state,

@@ -243,6 +243,8 @@ class Observed:
     status: PreviousStatus
     default_images: Images
     annotations: Mapping[str, str] = field(default_factory=dict)
+    has_new_defaults: bool = False
+    """The cluster was created by version 0.2.0 or later; see `model.age`."""
     children: Mapping[ChildKind, Mapping[str, object]] = field(default_factory=dict)
     """The objects that exist, by kind."""
     workload: ObservedWorkload | None = None

@@ -173,6 +173,8 @@ class ClusterSpec:
     lost_node_timeout_s: float | None = None
     """How long a member's node may be lost before the member is replaced. None means forever."""
     progress_deadline_s: float = DEFAULT_PROGRESS_DEADLINE_S
+    has_new_defaults: bool = False
+    """Not a field of the resource: the planner copies it from what it has observed."""
 
     @property
     def has_tls(self) -> bool:

@@ -5,6 +5,7 @@ from kvoperator.cluster.plan.storage import is_template_outdated
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim, PatchPod
+from kvoperator.model.age import age_annotations
 from kvoperator.model.observed import Role, hex_id
 
 __all__ = ["label_pods", "mark_claims"]
@@ -66,6 +67,7 @@ def mark_claims(context: Context) -> Decision | None:
                 annotations={
                     names.ANNOTATION_MEMBER_ID: hex_id(member.id),
                     names.ANNOTATION_CLUSTER_ID: hex_id(membership.cluster_id),
+                    **age_annotations(observed.has_new_defaults),
                 },
             )
             if not context.is_futile(action):

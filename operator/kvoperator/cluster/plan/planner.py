@@ -221,6 +221,7 @@ def context_of(
     Raises:
         SpecError: the spec contradicts what exists.
     """
+    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
     workload = observed.workload
     if workload is not None and workload.has_tls not in (None, spec.has_tls):
         # The members' URLs begin with http or https, and the members know each other by them.
