@@ -1,0 +1,45 @@
+"""Whether a cluster is new: created by version 0.2.0 or later. Only new clusters get that version's defaults.
+
+The operator puts a mark on the pod template, on the volume claims and on the KVCluster. Any one of them is
+enough, so the answer stays the same if the status or some of the objects are lost.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from kvoperator.model import names
+
+__all__ = ["ANNOTATION_DEFAULTS", "age_annotations", "has_new_defaults"]
+
+ANNOTATION_DEFAULTS: Final = f"{names.GROUP}/defaults"
+_NEW: Final = "0.2.0"
+_OLD: Final = "0.1.0"
+
+_Json = Mapping[str, Any]
+
+
+def age_annotations(is_new: bool, present: Mapping[str, str] | None = None) -> dict[str, str]:
+    """The mark for an object that has the annotations ``present``. An old cluster needs none."""
+    if is_new:
+        return {ANNOTATION_DEFAULTS: _NEW}
+    return {ANNOTATION_DEFAULTS: _OLD} if ANNOTATION_DEFAULTS in (present or {}) else {}
+
+
+def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims: Iterable[_Json]) -> bool:
+    """Decide from the objects as the API server has them."""
+    parts = [*pods_and_claims, *([stateful_set["spec"].get("template", {})] if stateful_set else [])]
+    found = [_annotations(one) for one in parts]
+    if any(one.get(ANNOTATION_DEFAULTS) == _NEW for one in found):
+        return True
+    own = _annotations(cluster)
+    namespace, _, cluster_id = own.get(names.ANNOTATION_IDENTITY, "").partition("/")
+    was_founded = namespace == cluster["metadata"]["namespace"] or "clusterID" in (cluster.get("status") or {})
+    if not parts and not was_founded:
+        return True
+    # A manifest that was copied from a new cluster may adopt the volumes of an old one.
+    is_of_data = all(one.get(names.ANNOTATION_CLUSTER_ID, cluster_id) == cluster_id for one in found)
+    return is_of_data and own.get(ANNOTATION_DEFAULTS) == _NEW
+
+
+def _annotations(obj: _Json) -> Mapping[str, str]:
+    return (obj.get("metadata") or {}).get("annotations") or {}
