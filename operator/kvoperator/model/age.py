@@ -33,7 +33,8 @@ def has_new_defaults(cluster: _Json, stateful_set: _Json | None, pods_and_claims
         return True
     own = _annotations(cluster)
     namespace, _, cluster_id = own.get(names.ANNOTATION_IDENTITY, "").partition("/")
-    was_founded = namespace == cluster["metadata"]["namespace"] or "clusterID" in (cluster.get("status") or {})
+    has_id = bool((cluster.get("status") or {}).get("clusterID"))
+    was_founded = has_id or namespace == cluster["metadata"]["namespace"]
     if not parts and not was_founded:
         return True
     # A manifest that was copied from a new cluster may adopt the volumes of an old one.
