@@ -169,6 +169,8 @@ class ClusterSpec:
     """Secret with the username and password of a user that has the role root."""
     restore: RestoreSpec | None = None
     is_paused: bool = False
+    is_hibernated: bool = False
+    """No member runs. Lanes go on, but must not ask the members or report their absence as a fault."""
     repair_mode: RepairMode = RepairMode.AUTOMATIC
     lost_node_timeout_s: float | None = None
     """How long a member's node may be lost before the member is replaced. None means forever."""
@@ -215,6 +217,7 @@ def parse_cluster_spec(spec: Mapping[str, object]) -> ClusterSpec:
         auth_secret=reader.section("auth").text("secretName"),
         restore=_restore(reader.section("bootstrap")),
         is_paused=reader.boolean("paused", False),
+        is_hibernated=reader.boolean("hibernated", False),
         repair_mode=RepairMode(repair.choice("mode", RepairMode, RepairMode.AUTOMATIC)),
         lost_node_timeout_s=_lost_node_timeout_s(repair),
         progress_deadline_s=_progress_deadline(reader),

@@ -815,6 +815,10 @@ spec:
                       x-kubernetes-validations:
                         - rule: duration(self) >= duration('5m')
                           message: repair.lostNodeTimeout must be at least 5m
+                hibernated:
+                  type: boolean
+                  description: >-
+                    Whether all pods are stopped. The volumes and the number of members stay. The default is false.
                 paused:
                   type: boolean
                   default: false
