@@ -1,0 +1,174 @@
+"""Makes authorities and certificates, as PEM. Times are seconds since the epoch."""
+
+import ipaddress
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+__all__ = ["CLIENT", "SERVER", "Facts", "KeyPair", "facts_of", "is_issued_by", "issue", "make_authority"]
+
+SERVER: Final = ExtendedKeyUsageOID.SERVER_AUTH
+CLIENT: Final = ExtendedKeyUsageOID.CLIENT_AUTH
+
+_BACKDATED_S: Final = 300
+"""A certificate is valid from this long before it is issued, because the nodes' clocks may be behind."""
+_DELIVERY_S: Final = 180
+"""The kubelet may take two minutes to update a mounted Secret."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPair:
+    certificate: bytes
+    key: bytes = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    """What a planner needs to know about a certificate from this module."""
+
+    common_name: str
+    names: frozenset[str]
+    issued_s: float
+    expires_s: float
+
+    @property
+    def lifetime_s(self) -> float:
+        return self.expires_s - self.issued_s
+
+    @property
+    def renewal_s(self) -> float:
+        """When renewal is due: after two thirds of the lifetime, or earlier if that is only minutes."""
+        return self.expires_s - max(self.lifetime_s / 3, min(_DELIVERY_S, self.lifetime_s * 2 / 3))
+
+
+def make_authority(common_name: str, *, now_s: float, lifetime_s: float) -> KeyPair:
+    """Make an authority. Its subject is unique, so that a bundle never has two of the same name."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    unit = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()[:16]
+    subject = x509.Name(
+        [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit), *_subject(common_name[:64])]
+    )
+    builder = _builder(subject, key, now_s, now_s + lifetime_s, is_authority=True).issuer_name(subject)
+    return _pair(builder.sign(key, hashes.SHA256()), key)
+
+
+def issue(
+    authority: KeyPair,
+    common_name: str,
+    *,
+    names: Sequence[str] = (),
+    usages: Sequence[x509.ObjectIdentifier] = (CLIENT,),
+    now_s: float,
+    lifetime_s: float,
+) -> KeyPair:
+    """Issue a certificate for DNS names and IP addresses. It expires no later than its authority.
+
+    Raises:
+        ValueError: the authority or a name is invalid.
+    """
+    issuer, signer = _load(authority)
+    key = ec.generate_private_key(ec.SECP256R1())
+    expires_s = min(now_s + lifetime_s, issuer.not_valid_after_utc.timestamp())
+    builder = (
+        _builder(_subject(common_name), key, now_s, expires_s, is_authority=False)
+        .issuer_name(issuer.subject)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
+        )
+    )
+    if names:
+        builder = builder.add_extension(x509.SubjectAlternativeName(map(_name, names)), critical=False)
+    return _pair(builder.sign(signer, hashes.SHA256()), key)
+
+
+def facts_of(pair: KeyPair) -> Facts | None:
+    """None if the certificate or the key is damaged, or if they don't belong together."""
+    try:
+        certificate, _ = _load(pair)
+    except ValueError:
+        return None
+    common_names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    lists = (
+        one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName)
+    )
+    return Facts(
+        common_name=str(common_names[-1].value) if common_names else "",
+        names=frozenset(str(name.value) for names in lists for name in names),
+        issued_s=certificate.not_valid_before_utc.timestamp() + _BACKDATED_S,
+        expires_s=certificate.not_valid_after_utc.timestamp(),
+    )
+
+
+def is_issued_by(certificate: bytes, authority: bytes) -> bool:
+    try:
+        issuer = x509.load_pem_x509_certificate(authority)
+        x509.load_pem_x509_certificate(certificate).verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _load(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+    try:
+        certificate = x509.load_pem_x509_certificate(pair.certificate)
+        key = serialization.load_pem_private_key(pair.key, None, unsafe_skip_rsa_key_validation=True)
+    except (TypeError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        raise ValueError(str(error)) from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+        raise ValueError("the key is not the certificate's elliptic-curve key")
+    return certificate, key
+
+
+def _subject(common_name: str) -> x509.Name:
+    """Without a common name, a certificate logs nobody in."""
+    if not common_name:
+        return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvcluster")])
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+
+
+def _name(text: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(text))
+    except ValueError:
+        return x509.DNSName(text)
+
+
+def _builder(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, now_s: float, expires_s: float, *, is_authority: bool
+) -> x509.CertificateBuilder:
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=is_authority,
+        crl_sign=is_authority,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime.fromtimestamp(int(now_s) - _BACKDATED_S, UTC))
+        .not_valid_after(datetime.fromtimestamp(int(expires_s), UTC))
+        .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> KeyPair:
+    pem = serialization.Encoding.PEM
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return KeyPair(certificate.public_bytes(pem), private)

@@ -1,0 +1,148 @@
+"""`spec.tls`, and the names of the Secrets of managed TLS."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = [
+    "IssuerRef",
+    "ManagedTls",
+    "TlsSpec",
+    "client_ca_secret",
+    "operator_secret",
+    "peer_ca_secret",
+    "peer_secret",
+    "read_tls",
+    "server_secret",
+]
+
+_DAY_S: Final = 86400
+_MIN_LIFETIME_S: Final = 240
+"""Renewal must leave the kubelet two minutes to update the mounted Secret."""
+_MIN_AUTHORITY_LIFETIME_S: Final = 900
+_MAX_LIFETIME_S: Final = 20 * 365 * _DAY_S
+DEFAULT_OVERLAP_S: Final = 180
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IssuerRef:
+    """An issuer of cert-manager."""
+
+    name: str
+    kind: str = "Issuer"
+    group: str = "cert-manager.io"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ManagedTls:
+    issuer: IssuerRef | None = None
+    """None if the operator has its own authorities."""
+    lifetime_s: int = 90 * _DAY_S
+    authority_lifetime_s: int = 3650 * _DAY_S
+    authority_generation: int = 0
+    """A higher number asks for new authorities."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsSpec:
+    """Names of the Secrets, whoever fills them. Clients of a cluster without this section use no TLS."""
+
+    client_secret: str
+    peer_secret: str
+    operator_secret: str
+    requires_client_certificate: bool
+    peer_host_name: str | None = None
+    """Host name that a peer's certificate must contain. None accepts all certificates of the authority."""
+    managed: ManagedTls | None = None
+    allows_plaintext: bool = False
+    """The client port also serves clients without TLS."""
+    overlap_s: int = DEFAULT_OVERLAP_S
+    """How long clients get to follow each step of a change."""
+    authorities: str = ""
+    """While the cluster moves to other Secrets: the old and the new authorities of clients, as PEM."""
+
+
+def client_ca_secret(cluster: str) -> str:
+    return f"{cluster}-client-ca"
+
+
+def peer_ca_secret(cluster: str) -> str:
+    return f"{cluster}-peer-ca"
+
+
+def server_secret(cluster: str) -> str:
+    return f"{cluster}-server-tls"
+
+
+def peer_secret(cluster: str) -> str:
+    return f"{cluster}-peer-tls"
+
+
+def operator_secret(cluster: str) -> str:
+    return f"{cluster}-operator-tls"
+
+
+def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
+    """Read the section. None if it asks for no TLS, as ``managed: false`` does."""
+    client, peer, operator = (reader.section(name) for name in ("client", "peer", "operator"))
+    requires_certificate = reader.choice("clientAuth", ("Require", "None"), "Require") == "Require"
+    allows_plaintext = reader.boolean("allowPlaintext", False)
+    overlap_s = _seconds(reader, "overlapSeconds", DEFAULT_OVERLAP_S, 0)
+    managed = _managed(reader)
+    reader.refuse_others()
+    own = next((name for name in ("client", "peer", "operator") if reader.has(name)), None)
+    if managed is not None and own is not None:
+        raise SpecError(reader.path(own), None, "removed, because the certificates are managed")
+    if managed is None and own is None and reader.has("managed"):
+        return None
+    host_name = peer.text("hostName")
+    if managed is None:
+        for_clients, for_peers = client.required_text("secretName"), peer.required_text("secretName")
+        for_operator = operator.text("secretName") or for_clients
+    else:
+        for_clients, for_peers = server_secret(cluster), peer_secret(cluster)
+        for_operator = operator_secret(cluster)
+    return TlsSpec(
+        client_secret=for_clients,
+        peer_secret=for_peers,
+        operator_secret=for_operator,
+        requires_client_certificate=requires_certificate,
+        peer_host_name=host_name,
+        managed=managed,
+        allows_plaintext=allows_plaintext,
+        overlap_s=overlap_s,
+    )
+
+
+def _managed(reader: Reader) -> ManagedTls | None:
+    default, issuer = ManagedTls(), _issuer(reader.section("issuerRef")) if reader.has("issuerRef") else None
+    found = ManagedTls(
+        issuer=issuer,
+        lifetime_s=_seconds(reader, "certificateLifetimeSeconds", default.lifetime_s, _MIN_LIFETIME_S),
+        authority_lifetime_s=_seconds(
+            reader, "authorityLifetimeSeconds", default.authority_lifetime_s, _MIN_AUTHORITY_LIFETIME_S
+        ),
+        authority_generation=reader.integer("authorityGeneration", 0),
+    )
+    if reader.boolean("managed", issuer is not None):
+        return found
+    if issuer is not None:
+        raise SpecError(reader.path("managed"), False, "true, because issuerRef is set")
+    return None
+
+
+def _issuer(reader: Reader) -> IssuerRef:
+    default = IssuerRef(name=reader.required_text("name"))
+    return IssuerRef(
+        name=default.name,
+        kind=reader.text("kind") or default.kind,
+        group=reader.text("group") or default.group,
+    )
+
+
+def _seconds(reader: Reader, name: str, default: int, least: int) -> int:
+    found = reader.integer(name, default)
+    if not least <= found <= _MAX_LIFETIME_S:
+        raise SpecError(reader.path(name), found, f"between {least} and {_MAX_LIFETIME_S}")
+    return found
