@@ -62,8 +62,9 @@ spec:
             - rule: >-
                 self.apiVersion.endsWith('/v1alpha1') || has(self.status) || !has(self.spec.tls)
                 || has(self.spec.tls.mode) || has(self.spec.tls.client) || has(self.spec.tls.clientSecretName)
+                || has(self.spec.tls.managed) || has(self.spec.tls.issuerRef)
               fieldPath: .spec.tls
-              message: tls needs both client and peer. For a cluster without TLS, remove the section
+              message: tls needs both client and peer, or managed. For a cluster without TLS, remove the section
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -76,16 +77,6 @@ spec:
                     has(self.bootstrap) == has(oldSelf.bootstrap)
                     && (!has(self.bootstrap) || self.bootstrap == oldSelf.bootstrap)
                   message: "bootstrap can't be changed: it only matters when the cluster is created"
-                # TLS is on if a Secret is named. The last three lines let users correct a stored section that
-                # contradicts itself or says nothing; the operator then compares it with the running members.
-                - rule: >-
-                    (has(self.tls) && (has(self.tls.client) || has(self.tls.clientSecretName)))
-                    == (has(oldSelf.tls) && (has(oldSelf.tls.client) || has(oldSelf.tls.clientSecretName)))
-                    || (has(oldSelf.tls) && (has(oldSelf.tls.client) || has(oldSelf.tls.clientSecretName)
-                    ? has(oldSelf.tls.mode) && oldSelf.tls.mode == 'Disabled'
-                    : !has(oldSelf.tls.mode) || oldSelf.tls.mode != 'Disabled'))
-                  message: >-
-                    tls can't be turned on or off in an existing cluster; restore a snapshot into a new one instead
               properties:
                 replicas:
                   type: integer
@@ -515,10 +506,17 @@ spec:
                 tls:
                   type: object
                   description: >-
-                    Certificates for encrypted connections. Without this section, connections are not encrypted. Each
-                    certificate is in a Secret with the keys tls.crt, tls.key and ca.crt. Members use a renewed
-                    certificate without a restart. You can't turn TLS on or off in an existing cluster.
+                    Certificates for encrypted connections: set managed, or name Secrets with the keys tls.crt, tls.key
+                    and ca.crt. Without this section, clients connect without encryption. Members use a renewed
+                    certificate without a restart. You can add, change or remove the section in a running cluster.
                   x-kubernetes-validations:
+                    - rule: >-
+                        !(has(self.issuerRef) || (has(self.managed) && self.managed)) || !(has(self.client)
+                        || has(self.operator) || has(self.clientSecretName) || has(self.peerHostName)
+                        || (has(self.mode) && self.mode == 'Disabled'))
+                      message: tls.managed and tls.issuerRef take no Secrets and no tls.mode. Remove one or the other
+                    - rule: "!has(self.issuerRef) || !has(self.managed) || self.managed"
+                      message: tls.issuerRef needs tls.managed to be true or absent
                     - rule: has(self.client) == has(self.peer)
                       message: tls needs both client and peer
                     - rule: >-
@@ -532,6 +530,48 @@ spec:
                         || (has(self.mode) && self.mode == 'Secret'))
                       message: tls needs both clientSecretName and peerSecretName, or client and peer
                   properties:
+                    managed:
+                      type: boolean
+                      description: >-
+                        The operator makes one authority for clients and one for members, issues the certificates, and
+                        renews both. Clients find the authority in ca.crt of the Secret NAME-server-tls.
+                    issuerRef:
+                      type: object
+                      required: [name]
+                      description: An issuer of cert-manager, which then issues the managed certificates.
+                      properties:
+                        name: {type: string, minLength: 1, maxLength: 253, description: Name of the issuer.}
+                        kind: {type: string, maxLength: 63, description: Kind of the issuer. The default is Issuer.}
+                        group:
+                          type: string
+                          maxLength: 253
+                          description: API group of the issuer. The default is cert-manager.io.
+                    certificateLifetimeSeconds:
+                      type: integer
+                      minimum: 240
+                      maximum: 630720000
+                      description: How long managed certificates are valid. The default is 90 days.
+                    authorityLifetimeSeconds:
+                      type: integer
+                      minimum: 900
+                      maximum: 630720000
+                      description: How long the operator's next authorities are valid. The default is 10 years.
+                    authorityGeneration:
+                      type: integer
+                      minimum: 0
+                      description: Raise this number to replace the operator's authorities now.
+                    allowPlaintext:
+                      type: boolean
+                      description: >-
+                        The client port also serves clients without TLS, which need no certificate. Set it while you
+                        move applications to TLS or away from it.
+                    overlapSeconds:
+                      type: integer
+                      minimum: 0
+                      maximum: 630720000
+                      description: >-
+                        How long members serve the old and the new way in each step, when TLS is turned on or off or
+                        gets another authority. The default is 180.
                     client:
                       type: object
                       required: [secretName]
@@ -570,7 +610,7 @@ spec:
                       default: Require
                       description: >-
                         Whether clients need a certificate. The default is Require. With None, turn on authentication
-                        to protect the data.
+                        to protect the data. With managed certificates and spec.auth, a password is always enough.
                     mode:
                       type: string
                       enum: [Disabled, Secret]

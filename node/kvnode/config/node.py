@@ -225,6 +225,9 @@ class NodeConfig:
     trusted_ca_file: Path | None = flag("", "CA that must have signed the clients' certificates (PEM).")
     client_cert_auth: bool = flag("false", "Require a certificate from clients.")
     """As in etcd, a client without a token is then the user that its certificate names."""
+    client_cert_optional: bool = flag(
+        "false", "Also accept clients without a certificate, although --trusted-ca-file is set."
+    )
     client_crl_file: Path | None = flag("", "List of revoked client certificates (CRL, PEM or DER).")
     client_cert_allowed_hostname: tuple[str, ...] = flag(
         "", "Accept only client certificates for one of these host names, separated by commas."
@@ -367,6 +370,7 @@ class NodeConfig:
             self.auto_tls,
             trusted_ca_file=self.trusted_ca_file,
             client_cert_auth=self.client_cert_auth,
+            is_certificate_optional=self.client_cert_optional,
             allowed_common_names=self.client_cert_allowed_cn,
             allowed_hostnames=self.client_cert_allowed_hostname,
             crl_file=self.client_crl_file,

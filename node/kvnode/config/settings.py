@@ -158,6 +158,8 @@ class TlsConfig:
     """PEM bundle of the CAs that the other side's certificates must chain to."""
     client_cert_auth: bool = False
     """Refuse callers without a certificate from ``trusted_ca_file``."""
+    is_certificate_optional: bool = False
+    """Accept callers that show no certificate.  One that is shown must still be valid."""
     client_cert_file: Path | None = None
     """Presented when this member itself connects.  The default is ``cert_file``."""
     client_key_file: Path | None = None

@@ -84,7 +84,7 @@ def server_context(config: TlsConfig, protocols: Sequence[str] = ()) -> ssl.SSLC
     _load_chain(context, config.cert_file, config.key_file)
     if config.trusted_ca_file is not None:
         # As in etcd, a configured CA makes certificates mandatory, even without --client-cert-auth.
-        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_mode = ssl.CERT_OPTIONAL if config.is_certificate_optional else ssl.CERT_REQUIRED
         # Tickets would let a session resume after its CA has been replaced.
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0

@@ -39,7 +39,7 @@ async def continue_deletion(tools: Tools, cluster: Manifest, memory: Memory) -> 
     cluster = live
     spec: ClusterSpec | None
     try:
-        spec = parse_cluster_spec(cluster["spec"])
+        spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
     except SpecError:
         spec = None
     now_s = tools.clock()

@@ -135,7 +135,7 @@ class _Pass:
     async def _observe(self, cluster: Manifest, kube: KubeReader) -> tuple[Observed, Context]:
         """What there is, and the planners' input, which leaves out what a restored status got wrong."""
         tools, now_s = self._tools, self._tools.clock()
-        spec = parse_cluster_spec(cluster["spec"])
+        spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         observed = await observe(kube, tools.connect, cluster, spec, tools.default_images, now_s)
         observed = replace(observed, operator_namespace=tools.operator_namespace)
         observed = await self._memory.warnings.add_to(observed, spec)

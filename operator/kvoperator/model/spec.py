@@ -14,6 +14,7 @@ from typing import Final
 from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.quantity import duration_text, parse_quantity
 from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.tls import TlsSpec, read_tls
 from kvoperator.model.v1alpha1 import with_new_names
 
 __all__ = [
@@ -108,18 +109,6 @@ class PodAdditions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TlsSpec:
-    """Names of the Secrets. A cluster without this section has no TLS."""
-
-    client_secret: str
-    peer_secret: str
-    operator_secret: str
-    requires_client_certificate: bool
-    peer_host_name: str | None = None
-    """Host name that a peer's certificate must contain. None accepts all certificates of the authority."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class S3Bucket:
     name: str
     endpoint: str | None = None
@@ -187,8 +176,8 @@ class ClusterSpec:
         return int(parse_quantity(self.storage_size))
 
 
-def parse_cluster_spec(spec: Mapping[str, object]) -> ClusterSpec:
-    """Parse and check ``spec``.
+def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> ClusterSpec:
+    """Parse and check ``spec``. Managed Secrets are named after ``cluster``.
 
     Raises:
         SpecError: a field has an invalid value; the error names the field, the value and the bound.
@@ -211,7 +200,7 @@ def parse_cluster_spec(spec: Mapping[str, object]) -> ClusterSpec:
         anti_affinity=AntiAffinity(reader.choice("antiAffinity", AntiAffinity, AntiAffinity.PREFERRED)),
         pod=_pod(reader.section("podTemplate")),
         config=_config(reader.section("config"), storage),
-        tls=_tls(reader.section("tls")) if reader.has("tls") else None,
+        tls=read_tls(reader.section("tls"), cluster) if reader.has("tls") else None,
         closes_peer_port=reader.section("networkPolicy").boolean("enabled", True),
         allow_list=read_allow_list(reader.section("networkPolicy")),
         auth_secret=reader.section("auth").text("secretName"),
@@ -355,19 +344,6 @@ def _auto_compaction(reader: Reader) -> AutoCompaction | None:
     if seconds is not None:
         return AutoCompaction(mode="periodic", retention=duration_text(seconds))
     return None if revisions is None else AutoCompaction(mode="revision", retention=str(revisions))
-
-
-def _tls(reader: Reader) -> TlsSpec:
-    client, peer, operator = (reader.section(name) for name in ("client", "peer", "operator"))
-    requires_certificate = reader.choice("clientAuth", ("Require", "None"), "Require") == "Require"
-    reader.refuse_others()
-    return TlsSpec(
-        client_secret=client.required_text("secretName"),
-        peer_secret=peer.required_text("secretName"),
-        operator_secret=operator.text("secretName") or client.required_text("secretName"),
-        requires_client_certificate=requires_certificate,
-        peer_host_name=peer.text("hostName"),
-    )
 
 
 def _restore(bootstrap: Reader) -> RestoreSpec | None:

@@ -136,7 +136,7 @@ class SnapshotReconciler:
         if previous.cluster_id is None:
             return None, f"KVCluster {name} is still being created"
         try:
-            spec = parse_cluster_spec(cluster["spec"])
+            spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         except SpecError as error:
             return None, f"KVCluster {name}: {error}"
         available = next((one for one in previous.conditions if one.type == "Available"), None)
