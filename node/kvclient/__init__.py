@@ -95,7 +95,7 @@ __all__ = [
 
 _MODULES = {
     "Change": "records",
-    "Client": "either",
+    "Client": "sync.either",
     "Credentials": "tokens",
     "Election": "election",
     "KeyRange": "keys",

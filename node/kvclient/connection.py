@@ -32,7 +32,7 @@ from kvclient.errors import (
     without_frames,
 )
 from kvclient.forking import FORKS, check_real_threads
-from kvclient.gate import DropStream, Gate
+from kvclient.forking.gate import DropStream, Gate
 from kvclient.methods import AUTHENTICATE, STATUS, Method
 from kvclient.tls import TlsConfig, channel_security
 from kvclient.tokens import Credentials, Tokens, token_metadata

@@ -17,8 +17,8 @@ from kvclient.errors import LeaseNotFoundError, LockHeldError, LockLostError, No
 from kvclient.keys import as_bytes, as_text
 from kvclient.queueing import first_in
 from kvclient.records import Record
-from kvclient.runner import Runner
 from kvclient.session import Session
+from kvclient.sync.runner import Runner
 
 __all__ = ["Election", "Lease", "Lock"]
 

@@ -13,10 +13,10 @@ from typing import Any, Self
 
 from kvclient import client as asynchronous
 from kvclient import sync
-from kvclient.awaiting import awaits_result
 from kvclient.connection import ConnectionOptions
 from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.lease import LeaseCalls
+from kvclient.sync.awaiting import awaits_result
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 

@@ -24,9 +24,9 @@ from kvclient.errors import ClientClosedError
 from kvclient.forking import FORKS
 from kvclient.keys import Keys, prefix
 from kvclient.records import Change, Record
-from kvclient.runner import Runner
 from kvclient.session import DEFAULT_TTL_S
-from kvclient.sync_leases import Election, Lease, Lock
+from kvclient.sync.leases import Election, Lease, Lock
+from kvclient.sync.runner import Runner
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 from kvclient.watch import Watcher
