@@ -13,6 +13,7 @@ from kvclient.auth import AuthCalls
 from kvclient.cluster import ClusterCalls
 from kvclient.connection import ConnectionOptions, Connections
 from kvclient.endpoints import DEFAULT_ENDPOINT, parse_endpoints
+from kvclient.environment import Access
 from kvclient.errors import KvClientError
 from kvclient.keys import KeyRange, Keys, as_bytes, as_value, key_range
 from kvclient.lease import LeaseCalls
@@ -83,6 +84,28 @@ class Client:
         self.auth = AuthCalls(self._connections)
         self.cluster = ClusterCalls(self._connections)
         self.maintenance = MaintenanceCalls(self._connections)
+
+    @classmethod
+    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
+        """Return a client for the Secret that is mounted at ``/etc/kvcluster/client``.
+
+        ``KVCLUSTER_CREDENTIALS`` names another folder.  kvctl's variables, such as ``KVCTL_ENDPOINTS``, work
+        too.  The client follows the Secret: a new password, new certificates, TLS that is turned on or off.
+
+        Raises:
+            ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
+        """
+        given = Access.from_variables()
+        found = given.with_secret()
+        client = cls(
+            found.required_endpoints(),
+            tls=found.tls(),
+            credentials=found.credentials(),
+            timeout_s=timeout_s,
+            connecting=connecting,
+        )
+        client._connections.follow(given)
+        return client
 
     @property
     def endpoints(self) -> list[str]:

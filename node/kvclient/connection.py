@@ -10,7 +10,7 @@ while, the next one is asked too, and the first answer is used.
 import asyncio
 import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from math import inf
@@ -22,7 +22,8 @@ from grpc import aio
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
-from kvclient.endpoints import Endpoint, parse_endpoint
+from kvclient.endpoints import Endpoint, parse_endpoint, parse_endpoints
+from kvclient.environment import Access
 from kvclient.errors import (
     ClientClosedError,
     ConnectionFailedError,
@@ -308,12 +309,20 @@ class Connections:
         self._tls = tls
         self._options = options
         self._current = 0
+        self._given: Access | None = None
+        self.reset()
+
+    def follow(self, given: Access) -> None:
+        """Read the mounted Secret again before each login, and whenever no endpoint can be connected."""
+        self._given = given
         self.reset()
 
     def reset(self) -> None:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
-        self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request))
+        latest = None if self._given is None else self._latest_credentials
+        self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
+        self.tokens.has_certificate = bool(latest and self._tls and self._tls.cert_file)
         self._connections = [
             Connection(each, self._tls, self._options, self.gate) for each in self._endpoints
         ]
@@ -398,6 +407,8 @@ class Connections:
                 return response
             answers = [failure for failure in failures if not isinstance(failure, ConnectionFailedError)]
             if not answers:
+                if endpoint is None and self._has_moved(order):
+                    continue
                 if not _may_be_starting(failures) or loop.time() + backoff_s >= start_deadline_s:
                     raise _merged(failures)
                 deadline_s += backoff_s
@@ -421,12 +432,15 @@ class Connections:
         start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
         while True:
             failures: list[KvClientError] = []
-            for connection in self._order() if endpoint is None else [self.named(endpoint)]:
+            order = self._order() if endpoint is None else [self.named(endpoint)]
+            for connection in order:
                 try:
                     channel = await stack.enter_async_context(connection.use(drop=drop))
                     return channel, connection.endpoint.text
                 except ConnectionFailedError as error:
                     failures.append(without_frames(error))
+            if endpoint is None and self._has_moved(order):
+                continue
             if not _may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
                 raise _merged(failures)
             await asyncio.sleep(_FIRST_BACKOFF_S)
@@ -437,6 +451,28 @@ class Connections:
             self._current = (self._current + 1) % len(self._connections)
 
     # -- private ---------------------------------------------------------------
+
+    def _latest_credentials(self) -> Credentials | None:
+        if self._given is not None:
+            with suppress(ValueError):  # The files may be in the middle of a change.
+                self._credentials = self._given.with_secret().credentials()
+        return self._credentials
+
+    def _has_moved(self, tried: Sequence[Connection]) -> bool:
+        """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` were others."""
+        if self._given is None:
+            return False
+        with suppress(ValueError):
+            access = self._given.with_secret()
+            tls = access.tls()
+            endpoints = parse_endpoints(access.required_endpoints(), has_tls=tls is not None)
+            if (endpoints, tls) != (self._endpoints, self._tls):
+                # Calls may still use the former connections.  They are closed with the client.
+                self._others.update({f"former {id(each)}": each for each in self._connections})
+                self._endpoints, self._tls, self._current = endpoints, tls, 0
+                self._connections = [Connection(each, tls, self._options, self.gate) for each in endpoints]
+                self.tokens.has_certificate = bool(tls and tls.cert_file)
+        return tried[0] not in self._connections
 
     def _start_deadline_s(self) -> float:
         """Return until when to try again, if all endpoints refuse connections."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from kvnode.pb import rpc_pb2
 
-from kvclient.errors import KvClientError
+from kvclient.errors import AuthenticationFailedError, KvClientError
 
 __all__ = ["Credentials", "Metadata", "Tokens", "token_metadata"]
 
@@ -39,13 +39,18 @@ class Tokens:
     Args:
         credentials: None for a client that has none, or that authenticates with its certificate.
         authenticate: sends an AuthenticateRequest, without a token.
+        latest: returns the credentials for each login, if they can change.
     """
 
     def __init__(
         self,
         credentials: Credentials | None,
         authenticate: Callable[[rpc_pb2.AuthenticateRequest], Awaitable[rpc_pb2.AuthenticateResponse]],
+        latest: Callable[[], Credentials | None] | None = None,
     ) -> None:
+        self._latest = latest
+        self.has_certificate = False
+        """Whether to go on without a token if the password is refused."""
         self._credentials = credentials
         self._authenticate = authenticate
         self._token = ""
@@ -71,16 +76,17 @@ class Tokens:
         """
         if error.text not in (_USER_EMPTY, _INVALID_TOKEN, _OLD_REVISION):
             return False
-        if self._credentials is None:
-            # With a certificate there is no token to renew, and the next attempt uses the new revision.
-            return error.text == _OLD_REVISION
         async with self._lock:
             if self._token == used:
                 await self._fetch()
-        return bool(self._token)
+        # With a certificate there is no token to renew, and the next attempt uses the new revision.
+        return bool(self._token or (used and self.has_certificate)) or error.text == _OLD_REVISION
 
     async def _fetch(self) -> None:
+        if self._latest is not None:
+            self._credentials = self._latest()
         if self._credentials is None:
+            self._token = ""
             return
         request = rpc_pb2.AuthenticateRequest(
             name=self._credentials.user, password=self._credentials.password
@@ -88,7 +94,9 @@ class Tokens:
         try:
             self._token = (await self._authenticate(request)).token
         except KvClientError as error:
-            if error.text != _NOT_ENABLED:
+            # A mounted Secret gets a new password up to a minute after the cluster.
+            is_late = self.has_certificate and isinstance(error, AuthenticationFailedError)
+            if error.text != _NOT_ENABLED and not is_late:
                 raise
             self._token = ""
         self._is_known = True

@@ -369,7 +369,9 @@ def kvctl() -> click.Group:
         params=[_version_option(), *global_options(has_environment=True)],
         help="Control a kvcluster or etcd cluster.\n\n"
         "\b\n  kvctl put greeting hello\n  kvctl get greeting\n  kvctl status\n\n"
-        "Every global option can also be set in the environment, as KVCTL_<NAME> or ETCDCTL_<NAME>.",
+        "Every global option can also be set in the environment, as KVCTL_<NAME> or ETCDCTL_<NAME>."
+        "  Missing endpoints and credentials come from the Secret of a KVUser, if it is mounted at"
+        " /etc/kvcluster/client or at the folder in KVCLUSTER_CREDENTIALS.",
         context_settings={"help_option_names": ["-h", "--help"]},
     )
 

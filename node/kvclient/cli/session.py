@@ -83,7 +83,27 @@ class Session:
         Raises:
             click.UsageError: An endpoint or a TLS option is wrong.
         """
+        self._read_secret()
         return self.client_of(*self.endpoint_list)
+
+    def _read_secret(self) -> None:
+        """Take the options that are missing from the mounted Secret, if there is one."""
+        from kvclient.environment import Access
+
+        given = Access(
+            endpoints=self.endpoint_list if self.endpoints else (),
+            user=self.user,
+            password=self.password,
+            ca_file=self.ca_file,
+            cert_file=self.cert_file,
+            key_file=self.key_file,
+        )
+        try:
+            found = given.with_secret()
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
+        self.endpoints, self.user, self.password = tuple(found.endpoints), found.user, found.password
+        self.ca_file, self.cert_file, self.key_file = found.ca_file, found.cert_file, found.key_file
 
     def client_of(self, *endpoints: str) -> "Client":
         """Return a client for these endpoints, with the other options applied.

@@ -1,0 +1,137 @@
+"""Finds endpoints and credentials in a mounted Secret and in environment variables.
+
+The Secret of a KVUser is mounted as a folder, and the kubelet keeps its files up to date.  Variables keep the
+values that they had when the container started.  So if a variable came from that Secret, the file counts.
+"""
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final, Self
+
+from kvclient.tls import TlsConfig
+from kvclient.tokens import Credentials
+
+__all__ = ["DEFAULT_FOLDER", "FOLDER_VARIABLE", "Access"]
+
+FOLDER_VARIABLE: Final = "KVCLUSTER_CREDENTIALS"
+DEFAULT_FOLDER: Final = "/etc/kvcluster/client"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class Access:
+    """Where a cluster is and how to get in, in the form of kvctl's options."""
+
+    endpoints: Sequence[str] = ()
+    user: str | None = None
+    """``NAME`` or ``NAME:PASSWORD``."""
+    password: str | None = None
+    ca_file: str | None = None
+    cert_file: str | None = None
+    key_file: str | None = None
+
+    @classmethod
+    def from_variables(cls) -> Self:
+        return cls(
+            endpoints=_split(_variable("ENDPOINTS")),
+            user=_variable("USER"),
+            password=_variable("PASSWORD"),
+            ca_file=_variable("CACERT"),
+            cert_file=_variable("CERT"),
+            key_file=_variable("KEY"),
+        )
+
+    def with_secret(self) -> Self:
+        """Take what is missing from the mounted Secret, unless that belongs to other endpoints.
+
+        Raises:
+            ValueError: ``KVCLUSTER_CREDENTIALS`` names no folder, or a file in it can't be read.
+        """
+        folder = _folder()
+        if folder is None:
+            return self
+        listed, name, password = _read(folder, "endpoints", "username", "password")
+        endpoints = _split(listed)
+        if self.endpoints and endpoints and not _addresses(self.endpoints) <= _addresses(endpoints):
+            return self
+        found = self
+        if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
+            found = replace(found, endpoints=endpoints)
+        is_own = self.user == os.environ.get("ETCDCTL_USER") and (self.user or "").partition(":")[0] == name
+        if name and password and not self.password and (is_own or self.user in (None, name)):
+            found = replace(found, user=name, password=password)
+
+        def file(given: str | None, name: str) -> str | None:
+            path = folder / name
+            if given and Path(given) != path:
+                return given
+            return str(path) if path.exists() else None
+
+        return replace(
+            found,
+            ca_file=file(self.ca_file, "ca.crt"),
+            cert_file=file(self.cert_file, "tls.crt"),
+            key_file=file(self.key_file, "tls.key"),
+        )
+
+    def required_endpoints(self) -> Sequence[str]:
+        """Raises ValueError if there are none."""
+        if not self.endpoints:
+            raise ValueError(
+                f"found no endpoints: mount the Secret of a KVUser at {_folder() or DEFAULT_FOLDER},"
+                f" name its folder in {FOLDER_VARIABLE}, or set KVCTL_ENDPOINTS"
+            )
+        return self.endpoints
+
+    def tls(self) -> TlsConfig | None:
+        """Raises ValueError if there is only one of certificate and key."""
+        if not (self.ca_file or self.cert_file or self.key_file):
+            return None
+        return TlsConfig(ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
+
+    def credentials(self) -> Credentials | None:
+        """Raises ValueError if there is a user without a password."""
+        if not self.user:
+            return None
+        if self.password:
+            return Credentials(self.user, self.password)
+        name, separator, password = self.user.partition(":")
+        if not separator:
+            raise ValueError(f"the user {name} has no password; set KVCTL_PASSWORD")
+        return Credentials(name, password)
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(f"KVCTL_{name}") or os.environ.get(f"ETCDCTL_{name}") or None
+
+
+def _folder() -> Path | None:
+    named = os.environ.get(FOLDER_VARIABLE)
+    folder = Path(named or DEFAULT_FOLDER)
+    if os.path.isdir(folder):
+        return folder
+    if named:
+        raise ValueError(f"{FOLDER_VARIABLE} names {named}, which is not a folder")
+    return None
+
+
+def _read(folder: Path, *names: str) -> list[str]:
+    """Return the texts of files.  A missing file counts as empty."""
+    texts = []
+    for name in names:
+        try:
+            texts.append((folder / name).read_text("utf-8-sig").rstrip("\r\n"))
+        except FileNotFoundError:
+            texts.append("")
+        except (OSError, UnicodeError) as error:
+            raise ValueError(f"can't read {folder / name}: {error}") from None
+    return texts
+
+
+def _split(text: str | None) -> list[str]:
+    return (text or "").replace(",", " ").split()
+
+
+def _addresses(endpoints: Sequence[str]) -> set[str]:
+    return {endpoint.rpartition("://")[2].rstrip("/") for endpoint in endpoints}
