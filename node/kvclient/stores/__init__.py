@@ -1,0 +1,52 @@
+"""Where backups are kept: a folder, S3, Google Cloud Storage or Azure Blob; and how their files are packed.
+
+All calls block, and may come from several threads. The libraries are imported when they are first needed.
+"""
+
+from pathlib import Path
+
+from kvclient.stores.base import Entry, Store, StoreOptions
+from kvclient.stores.errors import DamagedError, DeniedError, MissingError, StoreError, WrongKeyError
+from kvclient.stores.folder import Folder
+from kvclient.stores.key import Key
+from kvclient.stores.packing import pack, suffix, unpack
+
+__all__ = [
+    "DamagedError",
+    "DeniedError",
+    "Entry",
+    "Key",
+    "MissingError",
+    "Store",
+    "StoreError",
+    "StoreOptions",
+    "WrongKeyError",
+    "open_store",
+    "pack",
+    "suffix",
+    "unpack",
+]
+
+
+def open_store(url: str, options: StoreOptions | None = None) -> Store:
+    """The store at a path, ``file:///path``, ``s3://bucket/prefix``, ``gs://...`` or ``az://container/...``.
+
+    ``#``, ``?`` and ``%`` are ordinary characters, as they are for `aws s3`. Credentials come from the
+    cloud's usual environment variables, or else from the identity of the pod or the machine.
+
+    Raises:
+        StoreError: the URL or an option is invalid.
+    """
+    scheme, separator, rest = url.partition("://")
+    bucket, _, prefix = rest.partition("/")
+    if url and not separator:
+        return Folder(Path(url))
+    if scheme.lower() == "file" and rest.startswith("/"):
+        return Folder(Path(rest))
+    if scheme.lower() in ("s3", "gs", "az") and bucket:
+        from kvclient.stores.bucket import Bucket
+
+        return Bucket(scheme.lower(), bucket, prefix.lstrip("/").removesuffix("/"), options or StoreOptions())
+    raise StoreError(
+        f"{url!r} is neither a folder, nor file:///path, s3://bucket, gs://bucket or az://container"
+    )
