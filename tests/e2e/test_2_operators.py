@@ -5,6 +5,7 @@ from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
+from kvtest.effort import effort
 
 pytestmark = pytest.mark.usefixtures("settled")
 
@@ -33,7 +34,7 @@ def test_the_other_operator_takes_over_when_one_is_killed(
     with timeline.step("acting operator killed, the other acts"):
         release.kill_operators(holder)
         eventually("another operator acts", lambda: release.holder() not in (holder, ""), 60)
-    _watch_for_writes(demo, QUIET_S)
+    _watch_for_writes(demo, effort(QUIET_S))  # the next test watches a new operator for the whole time
     assert _versions(demo) == before
 
 

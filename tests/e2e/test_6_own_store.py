@@ -48,7 +48,15 @@ def old_page(witness: Witness) -> str:
     return str(answer["metadata"]["continue"])
 
 
-def test_all_three_members_have_the_nodes_of_the_cluster(store: Store, witness: Witness, old_page: str):
+@pytest.fixture(scope="module")
+def old_revision(old_page: str) -> int:
+    """A revision after that of ``old_page``. The API server compacts it while the other tests run."""
+    for number in range(2, 4):
+        OWN.apply(config_map(f"old-{number}"))
+    return int(OWN.get("configmap", "old-3")["metadata"]["resourceVersion"])
+
+
+def test_all_three_members_have_the_nodes_of_the_cluster(store: Store, witness: Witness, old_revision: int):
     nodes = OWN.list("nodes")
     conditions = [entry for node in nodes for entry in node["status"]["conditions"]]
     assert [entry["status"] for entry in conditions if entry["type"] == "Ready"] == ["True"] * 3
@@ -123,16 +131,17 @@ def test_a_quiet_watch_gets_bookmarks(witness: Witness):
 
 
 def test_the_api_server_compacts_all_members(
-    store: Store, witness: Witness, old_page: str, timeline: Timeline
+    store: Store, witness: Witness, old_page: str, old_revision: int, timeline: Timeline
 ):
-    written = int(OWN.get("configmap", "counter")["metadata"]["resourceVersion"])
     with timeline.step("own store: the API server compacts old revisions"):
         eventually(
-            "the API server compacts", lambda: store.compacted_revision() >= written, COMPACTION_TIMEOUT_S
+            "the API server compacts",
+            lambda: store.compacted_revision() >= old_revision,
+            COMPACTION_TIMEOUT_S,
         )
-        eventually("all members have compacted", lambda: store.has_compacted(written - 1), 30)
-    with pytest.raises(CommandFailedError, match="too old"):
-        raw(f"{CONFIG_MAPS}?limit=1&continue={quote(old_page)}")
+        eventually("all members have compacted", lambda: store.has_compacted(old_revision - 1), 30)
+        # The API server's cache serves the page until it has heard of the compaction.
+        eventually("the old page has expired", lambda: has_expired(old_page), COMPACTION_TIMEOUT_S)
     witness.assert_calls()
 
 
@@ -217,6 +226,14 @@ def updated() -> int:
 def raw(path: str) -> JsonObject:
     parsed: JsonObject = json.loads(OWN.kubectl("get", "--raw", path))
     return parsed
+
+
+def has_expired(token: str) -> bool:
+    try:
+        raw(f"{CONFIG_MAPS}?limit=1&continue={quote(token)}")
+    except CommandFailedError as error:
+        return "too old" in str(error)
+    return False
 
 
 def listed_pages() -> Iterator[JsonObject]:
