@@ -26,7 +26,7 @@ def main() -> int:
     )
     options = parser.parse_args()
     os.environ["KVNODE_PURE"] = "1"  # coverage is measured only in Python code
-    with instrumented():
+    with instrumented(is_timed=options.minutes > 0):
         from kvtest.fuzz.targets import TARGETS
     names = options.only.split(",") if options.only else list(TARGETS)
     if unknown := set(names) - set(TARGETS):

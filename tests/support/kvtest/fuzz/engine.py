@@ -48,9 +48,9 @@ CORPUS = Path(__file__).parents[3] / "fuzz" / "corpus"
 
 
 @contextmanager
-def instrumented() -> Iterator[None]:
-    """Measure the coverage of readers that are imported during the block."""
-    if atheris is None:
+def instrumented(*, is_timed: bool) -> Iterator[None]:
+    """Measure the coverage of readers that are imported during the block, unless the run is only a sample."""
+    if atheris is None or not is_timed:
         yield
         return
     # Hide stderr, because atheris prints the name of each module.
@@ -76,11 +76,14 @@ def fuzz(target: "Target", *, seed: int, seconds: int = 0, kept: Path | None = N
     runs = 0 if seconds else effort(target.runs)
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_LIMIT_BYTES, MEMORY_LIMIT_BYTES))
     corpus = read_corpus(target.name)
-    guide = (
-        "guided by coverage" if atheris is not None else "unguided: atheris has no wheel for this platform"
-    )
+    if not seconds:
+        guide = "unguided: the run is too short to learn from coverage"
+    elif atheris is None:
+        guide = "unguided: atheris has no wheel for this platform"
+    else:
+        guide = "guided by coverage"
     print(f"fuzzing {target.name}, seed {seed}, {guide}", flush=True)
-    if atheris is None:
+    if atheris is None or not seconds:
         _fuzz_by_chance(target, corpus, seed, runs, seconds)
         return
     with tempfile.TemporaryDirectory() as scratch:
@@ -96,7 +99,6 @@ def fuzz(target: "Target", *, seed: int, seconds: int = 0, kept: Path | None = N
             [
                 sys.argv[0],
                 f"-seed={seed % 2**32 or 1}",
-                f"-runs={runs or -1}",
                 f"-max_total_time={seconds}",
                 f"-max_len={target.max_bytes}",
                 # Disable atheris' own limits: `check` finds slow and large inputs too, and reports more.

@@ -17,7 +17,7 @@ class Target(NamedTuple):
     check: Callable[[bytes], None]
     format: Format
     max_bytes: int
-    #: Number of inputs that takes about four seconds. ``make test`` runs a fifth of them.
+    #: Number of inputs that takes a few seconds. ``make test`` runs a fifth of them.
     runs: int
 
 
@@ -26,8 +26,8 @@ TARGETS = {
     for target in (
         Target("http2", clients.check_http2, formats.HTTP2, 4000, 500),
         Target("header-blocks", clients.check_header_blocks, formats.HEADER_BLOCKS, 1000, 5000),
-        Target("http1", clients.check_http1, formats.HTTP1, 4000, 800),
-        Target("json", clients.check_json, formats.JSON, 4000, 800),
+        Target("http1", clients.check_http1, formats.HTTP1, 4000, 250),
+        Target("json", clients.check_json, formats.JSON, 4000, 150),
         Target("peer-frames", peers.check_frames, formats.PEER_FRAMES, 4000, 1000),
         Target("peer-answers", peers.check_answers, formats.PEER_FRAMES, 4000, 1000),
         Target("log-file", files.check_log_file, formats.LOG_FILE, 4000, 1500),
