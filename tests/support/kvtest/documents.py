@@ -1,5 +1,6 @@
 """The fenced code blocks of the project's documents, for tests that run what a reader would run."""
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,7 +28,11 @@ class Block(NamedTuple):
 def documents() -> list[Path]:
     """All documents of the checkout, except those of installed packages and build results."""
     hidden = {".git", ".venv", "build", "node_modules"}
-    return sorted(path for path in ROOT.rglob("*.md") if hidden.isdisjoint(path.relative_to(ROOT).parts))
+    found: list[Path] = []
+    for folder, folders, files in os.walk(ROOT):
+        folders[:] = set(folders) - hidden  # they hold most files of a checkout
+        found += [Path(folder, name) for name in files if name.endswith(".md")]
+    return sorted(found)
 
 
 def blocks(*languages: str) -> list[Block]:
