@@ -7,10 +7,12 @@ By default it is the sources. ``make test`` runs each file once, in one of two p
 Members in other processes always use the compiled modules, if ``make compiled`` has built them.
 """
 
+import gc
 import os
 import re
 import shutil
 import signal
+import sys
 import sysconfig
 from collections import Counter
 from pathlib import Path
@@ -18,7 +20,8 @@ from pathlib import Path
 import pytest
 from _pytest.monkeypatch import MonkeyPatch
 from hypothesis import HealthCheck, settings
-from kvtest.effort import effort
+from kvtest import forks
+from kvtest.effort import IS_THOROUGH, effort
 
 FORM = os.environ.get("KVTEST_FORM", "")
 if FORM not in ("", "compiled", "source"):
@@ -73,6 +76,26 @@ SLOW_FOLDERS = {"compat", "integration", "kvclient"}
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "sample(n): all cases of a test but every nth are marked nightly")
+    config.addinivalue_line("markers", "fresh_processes: members start a new Python, and are not forked")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    forks.is_wanted = sys.platform == "linux" and not (
+        IS_THOROUGH or item.get_closest_marker("fresh_processes")
+    )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and collected tests live until the end, so the cycle collector need not visit them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(10_000)  # as in a member
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -7,9 +7,12 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from kvclient.aio import Client
 from kvclient.snapshot_file import save_snapshot
 from kvtest.processes import ClusterProcesses
+
+pytestmark = pytest.mark.fresh_processes
 
 #: Runs a program with a umask of 0.
 OPEN = ("sh", "-c", 'umask 0; exec "$@"', "-", sys.executable, "-m")

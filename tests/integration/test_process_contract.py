@@ -23,6 +23,8 @@ from kvnode.pb import rpc_pb2
 from kvtest.commands import run_kvctl
 from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
 
+pytestmark = pytest.mark.fresh_processes
+
 MakeCluster = Callable[..., ClusterProcesses]
 
 READY = "ready to serve client requests"

@@ -16,6 +16,8 @@ from kvnode.pb import rpc_pb2 as pb
 from kvtest.certificates import TestAuthority
 from kvtest.processes import ClusterProcesses
 
+pytestmark = pytest.mark.fresh_processes
+
 PASSWORD, WRONG_PASSWORD, NEW_PASSWORD = "secret-of-root-1", "secret-that-is-wrong-2", "secret-of-root-3"
 VALUE, SIGNING_SECRET = b"secret-value-4", b"secret-that-signs-5, of more than thirty-two bytes"
 PAGES = ("/metrics", "/version", "/health", "/readyz?verbose", "/livez?verbose", "/debug/vars", "/config")

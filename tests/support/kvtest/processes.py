@@ -26,6 +26,7 @@ from typing import Self
 
 import grpc
 from kvnode.pb import rpc_pb2
+from kvtest import forks
 from kvtest.ports import free_port
 
 __all__ = [
@@ -39,6 +40,7 @@ __all__ = [
 
 #: Deadline for things that take a second or two on an idle machine, but longer on a busy one.
 START_TIMEOUT_S = 60.0
+_KVNODE = (sys.executable, "-m", "kvnode")
 _LOOPBACK = "127.0.0.1"
 _POLL_S = 0.02
 _COMPACTED = re.compile(r"compacted the log up to index (\d+)")
@@ -50,7 +52,7 @@ _running: set["MemberProcess"] = set()
 def server_command() -> tuple[str, ...]:
     """The command that runs the server, without flags."""
     other = os.environ.get("KVTEST_SERVER")
-    return (other,) if other else (sys.executable, "-m", "kvnode")
+    return (other,) if other else _KVNODE
 
 
 def is_real_etcd() -> bool:
@@ -125,7 +127,7 @@ class MemberProcess:
                 self.flags[f"{side}trusted-ca-file"] = str(tls.ca_file)
                 self.flags[f"{side}client-cert-auth"] = "true"
         self.flags.update(flags or {})
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | forks.ForkedMember | None = None
 
     # -- process ---------------------------------------------------------------
 
@@ -150,7 +152,10 @@ class MemberProcess:
         with self.log_path.open("ab") as log:
             log.write(f"--- start: {' '.join(argv)}\n".encode())
             log.flush()
-            self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            if forks.is_wanted and self.command == _KVNODE:
+                self.process = forks.ForkedMember(argv[len(_KVNODE) :], self.log_path)
+            else:
+                self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         _running.add(self)
 
     def terminate(self, timeout_s: float = START_TIMEOUT_S) -> int:
@@ -299,7 +304,7 @@ class MemberProcess:
             response = call(rpc_pb2.MemberListRequest(linearizable=False), timeout=timeout_s)
         return {url for member in response.members for url in member.clientURLs}
 
-    def _live(self) -> subprocess.Popen[bytes]:
+    def _live(self) -> subprocess.Popen[bytes] | forks.ForkedMember:
         if self.process is None or self.process.poll() is not None:
             raise RuntimeError(f"{self.name} does not run")
         return self.process
