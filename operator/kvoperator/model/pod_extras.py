@@ -1,0 +1,62 @@
+"""The user's variables, volumes and service account for the members' pods."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from kvoperator.model import names
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = ["PodExtras", "read_pod_extras"]
+
+_OWN_VARIABLES: Final = (
+    "POD_NAME",
+    "POD_NAMESPACE",
+    "INITIAL_CLUSTER",
+    "KVNODE_TERMINATION_LOG",
+    "ETCD_CONFIG_FILE",
+    "ETCD_PEER_DOMAIN",
+    "ETCD_QUOTA_BACKEND_BYTES",
+    names.INITIAL_STATE,
+)
+_OWN_VOLUMES: Final = ("data", "tmp", names.BACKUP_VOLUME)
+_OWN_PATHS: Final = ("/var/lib/kvnode/", "/etc/kvcluster/", "/tmp/")
+
+_Entries = tuple[Mapping[str, Any], ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PodExtras:
+    """Entries as in a Pod."""
+
+    env: _Entries = ()
+    volumes: _Entries = ()
+    mounts: _Entries = ()
+    service_account: str | None = None
+
+
+def read_pod_extras(reader: Reader) -> PodExtras | None:
+    """Read these fields of ``spec.podTemplate.spec``. Return None if none is set."""
+    for one in reader.sections("env"):
+        name = one.required_text("name")
+        if name in _OWN_VARIABLES or name.startswith("ETCD_FORCE_NEW_CLUSTER"):
+            raise SpecError(one.path("name"), name, "a variable that isn't reserved for the operator")
+    volumes = set()
+    for one in reader.sections("volumes"):
+        name = one.required_text("name")
+        if name in _OWN_VOLUMES or name.endswith("-tls"):
+            raise SpecError(one.path("name"), name, "none of data, tmp and backup, and not end in -tls")
+        volumes.add(name)
+    for one in reader.sections("volumeMounts"):
+        name, path = one.required_text("name"), one.required_text("mountPath")
+        if name not in volumes:
+            raise SpecError(one.path("name"), name, f"the name of an entry of {reader.path('volumes')}")
+        if f"{path}/".startswith(_OWN_PATHS):
+            raise SpecError(one.path("mountPath"), path, "outside /var/lib/kvnode, /etc/kvcluster and /tmp")
+    env, found_volumes, mounts = (
+        tuple(one for one in reader.values(name) if isinstance(one, Mapping))
+        for name in ("env", "volumes", "volumeMounts")
+    )
+    account = reader.text("serviceAccountName")
+    found = PodExtras(env=env, volumes=found_volumes, mounts=mounts, service_account=account)
+    return None if found == PodExtras() else found

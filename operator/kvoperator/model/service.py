@@ -1,0 +1,41 @@
+"""How clients reach the cluster: `spec.service`."""
+
+import ipaddress
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from kvoperator.model import names
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = ["ServiceSpec", "read_service"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceSpec:
+    type: str = "ClusterIP"
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    extra_names: tuple[str, ...] = ()
+    """Host names and IP addresses for the members' certificate."""
+    source_ranges: tuple[str, ...] = ()
+
+
+def read_service(reader: Reader) -> ServiceSpec:
+    found = ServiceSpec(
+        type=reader.choice("type", ("ClusterIP", "NodePort", "LoadBalancer"), "ClusterIP"),
+        annotations=reader.text_map("annotations"),
+        extra_names=tuple(map(str, reader.values("extraNames"))),
+        source_ranges=tuple(map(str, reader.values("loadBalancerSourceRanges"))),
+    )
+    reader.refuse_others()
+    for key in found.annotations:
+        if key.startswith(f"{names.GROUP}/"):
+            raise SpecError(reader.path("annotations"), key, "a key outside the operator's own prefix")
+    if found.source_ranges and found.type != "LoadBalancer":
+        raise SpecError(reader.path("type"), found.type, "LoadBalancer if loadBalancerSourceRanges is set")
+    for one in found.source_ranges:
+        try:
+            ipaddress.ip_network(one)
+        except ValueError:
+            path = reader.path("loadBalancerSourceRanges")
+            raise SpecError(path, one, "a range such as 10.0.0.0/8") from None
+    return found
