@@ -1,0 +1,27 @@
+"""Completes the spec of a new cluster with the defaults that depend on what exists."""
+
+from dataclasses import replace
+from typing import Final
+
+from kvoperator.model.observed import Observed
+from kvoperator.model.spec import ClusterSpec
+
+__all__ = ["with_defaults"]
+
+# The quota is part of the spec's hash: with other numbers here, an upgrade would restart members.
+_VOLUME_PARTS: Final = 3
+"""The data, a snapshot from the leader, and the log together with LevelDB's rewriting."""
+_LARGEST_QUOTA_BYTES: Final = 8 * 2**30
+"""More data takes long to copy, and its keys take much memory."""
+
+
+def with_defaults(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
+    if not observed.has_new_defaults:
+        return spec
+    # The quota rises only when all volumes have grown.
+    # Volumes that former members have left don't count.
+    used = (claim for claim in observed.claims if claim.ordinal < spec.replicas)
+    sizes = (claim.capacity_bytes or claim.requested_bytes for claim in used)
+    size_bytes = min([spec.storage_bytes, *filter(None, sizes)])
+    quota_bytes = spec.config.quota_bytes or min(size_bytes // _VOLUME_PARTS, _LARGEST_QUOTA_BYTES)
+    return replace(spec, has_new_defaults=True, config=replace(spec.config, quota_bytes=quota_bytes))

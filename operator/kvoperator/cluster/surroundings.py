@@ -1,0 +1,46 @@
+"""Reads the objects of other owners to which the members' pods adapt."""
+
+from typing import Any
+
+from kvoperator.clients.kube import LIMIT_RANGES, KubeReader, Manifest
+from kvoperator.clients.objects import is_controlled_by
+from kvoperator.model import names
+
+__all__ = ["limited_resources", "own_account_name"]
+
+
+async def limited_resources(kube: KubeReader, namespace: str) -> frozenset[str]:
+    """The resources for which a LimitRange has bounds or defaults. A request of ours could break them."""
+    return frozenset(
+        resource
+        for found in await kube.list(LIMIT_RANGES, namespace)
+        for limit in (found.get("spec") or {}).get("limits") or ()
+        if limit.get("type") in ("Container", "Pod")
+        for bounds in limit.values()
+        if isinstance(bounds, dict)
+        for resource in bounds
+    )
+
+
+def own_account_name(cluster: Manifest, account: Manifest | None, stateful_set: Manifest | None) -> str:
+    """The name of the operator's ServiceAccount. It leaves the cluster's name to an application's account.
+
+    ``account`` is the one with the cluster's name.
+    """
+    name: str = cluster["metadata"]["name"]
+    other = f"{name}-kvnode"
+    is_taken = (
+        account is not None
+        and not is_controlled_by(account, cluster["metadata"]["uid"])
+        and not names.common_labels(name, "member").items() <= _at(account, "metadata", "labels").items()
+    )
+    is_given = _at(cluster, "spec", "podTemplate", "spec").get("serviceAccountName") == name
+    # The application may be installed again.
+    was_taken = _at(stateful_set, "spec", "template", "spec").get("serviceAccountName") == other
+    return other if is_taken or is_given or was_taken else name
+
+
+def _at(obj: Any, *path: str) -> Any:
+    for key in path:
+        obj = (obj or {}).get(key)
+    return obj or {}

@@ -1,0 +1,71 @@
+"""What a member's pod gets besides its essentials: the defaults of new clusters, and the user's extras."""
+
+from collections.abc import Collection
+from dataclasses import astuple
+from typing import Final
+
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.model import names
+from kvoperator.model.history import QuotaCompaction
+from kvoperator.model.spec import AntiAffinity, ClusterSpec
+
+__all__ = ["hashed_additions", "with_additions"]
+
+_REQUESTS: Final = {"cpu": "100m", "memory": "256Mi"}
+
+
+def hashed_additions(spec: ClusterSpec) -> Manifest:
+    """The settings whose change restarts members. Unset ones are left out, so clusters keep their hash."""
+    given = {"extras": spec.pod.extras, "quotaCompaction": spec.config.quota_compaction}
+    return {name: astuple(value) for name, value in given.items() if value is not None}
+
+
+def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Collection[str]) -> Manifest:
+    """The PodSpec with all additions. ``limited`` has the resources on which a LimitRange decides."""
+    pod = dict(pod)
+    member, *others = pod["containers"]
+    member = {**member, "env": [*member["env"], *_history_env(spec)]}
+    if spec.has_new_defaults:
+        member = _with_requests(member, limited)
+        if "initContainers" in pod:
+            pod["initContainers"] = [_with_requests(one, limited) for one in pod["initContainers"]]
+        if spec.anti_affinity is not AntiAffinity.NONE:
+            pod.setdefault("topologySpreadConstraints", [_over_zones(cluster)])
+    if (extras := spec.pod.extras) is not None:
+        given = {one["name"] for one in extras.env}
+        member["env"] = [*(one for one in member["env"] if one["name"] not in given), *extras.env]
+        member["volumeMounts"] = [*member["volumeMounts"], *extras.mounts]
+        pod["volumes"] = [*pod["volumes"], *extras.volumes]
+        if extras.service_account is not None:
+            pod["serviceAccountName"] = extras.service_account
+            del pod["automountServiceAccountToken"]  # the account decides
+    return {**pod, "containers": [member, *others]}
+
+
+def _history_env(spec: ClusterSpec) -> list[Manifest]:
+    """Not flags, because members of version 0.1.0 would refuse to start."""
+    wanted = spec.config.quota_compaction or QuotaCompaction(is_enabled=spec.has_new_defaults)
+    if not wanted.is_enabled:
+        return []
+    env = [{"name": "ETCD_QUOTA_COMPACTION", "value": "true"}]
+    if wanted.min_revisions is not None:
+        env.append({"name": "ETCD_QUOTA_COMPACTION_MIN_REVISIONS", "value": str(wanted.min_revisions)})
+    return env
+
+
+def _with_requests(container: Manifest, limited: Collection[str]) -> Manifest:
+    """Request what nobody has decided on. Kubernetes takes a missing request from the limit."""
+    resources = container.get("resources", {})
+    decided = {*limited, *resources.get("limits", {})}
+    requests = {name: one for name, one in _REQUESTS.items() if name not in decided}
+    requests |= resources.get("requests", {})
+    return {**container, "resources": {**resources, "requests": requests}} if requests else container
+
+
+def _over_zones(cluster: str) -> Manifest:
+    return {
+        "maxSkew": 1,
+        "topologyKey": "topology.kubernetes.io/zone",
+        "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": names.selector_labels(cluster)},
+    }
