@@ -17,7 +17,9 @@ __all__ = [
     "CertificateError",
     "Stamp",
     "as_file",
+    "certificates_in",
     "file_stamp",
+    "keys_in",
     "read_certificates",
     "read_key",
     "read_revoked",
@@ -95,13 +97,20 @@ def read_revoked(path: Path) -> dict[int, list[set[str]]]:
     return revoked
 
 
+def certificates_in(content: bytes) -> list[bytes]:
+    """Return the certificates in a file's content, as DER."""
+    return [data for label, data in _blocks(content, "CERTIFICATE") if label in _CERTIFICATES and data]
+
+
+def keys_in(content: bytes) -> list[bytes]:
+    """Return the private keys in a file's content, as DER."""
+    return [data for label, data in _blocks(content, "PRIVATE KEY") if label.endswith("PRIVATE KEY") and data]
+
+
 @lru_cache(maxsize=256)
 def trusts_any(trusted: bytes, others: bytes) -> bool:
     """Return whether a CA in the file content ``others`` is in ``trusted``, or was issued by one there."""
-    ours, theirs = (
-        {data for label, data in _blocks(content, "CERTIFICATE") if label in _CERTIFICATES and data}
-        for content in (trusted, others)
-    )
+    ours, theirs = set(certificates_in(trusted)), set(certificates_in(others))
     return not ours.isdisjoint(theirs) or any(_has_issued(ca, other) for ca in ours for other in theirs)
 
 

@@ -1,0 +1,91 @@
+"""Decodes certificates, and finds the chain from one to a trusted authority, by the rules of the members."""
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_der_private_key
+from kvnode.net.tls_files import certificates_in, keys_in
+
+__all__ = ["Chain", "chain_to", "decode", "end_s", "has_key_of", "start_s"]
+
+Chain = tuple[x509.Certificate, ...]
+
+_MAX_CERTIFICATES: Final = 11
+"""Members accept ten intermediate authorities."""
+
+
+def start_s(certificate: x509.Certificate) -> float:
+    return certificate.not_valid_before_utc.timestamp()
+
+
+def end_s(certificate: x509.Certificate) -> float:
+    return certificate.not_valid_after_utc.timestamp()
+
+
+@lru_cache(maxsize=1024)
+def decode(content: bytes) -> Chain | None:
+    """The certificates of a file. None if one can't be decoded here: members are less strict."""
+    try:
+        found = tuple(map(x509.load_der_x509_certificate, certificates_in(content)))
+        for one in found:
+            _ = one.subject, one.extensions  # these are decoded on first use
+    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return None
+    return found
+
+
+def has_key_of(content: bytes, certificate: x509.Certificate) -> bool | None:
+    """Whether the first key in a file belongs to the certificate. None if there is no usable key."""
+    try:
+        # The validation takes 50 ms, and this key signs nothing.
+        key = load_der_private_key(keys_in(content)[0], None, unsafe_skip_rsa_key_validation=True)
+        return key.public_key() == certificate.public_key()
+    except UnsupportedAlgorithm:
+        return True
+    except (IndexError, ValueError, TypeError):
+        return None
+
+
+def chain_to(trusted: Chain, presented: Chain, now_s: float) -> Chain:
+    """The chain from the first presented certificate to a trusted one that lasts longest; empty if none.
+
+    So an old authority that remains in the file does no harm.
+    """
+
+    def rank(chain: Chain) -> tuple[bool, float]:
+        return all(start_s(one) <= now_s <= end_s(one) for one in chain), min(map(end_s, chain))
+
+    return max(_all_chains(trusted, presented), key=rank, default=())
+
+
+@lru_cache(maxsize=1024)
+def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
+    unused = list(presented[1:_MAX_CERTIFICATES])
+
+    def extend(chain: Chain) -> Iterator[Chain]:
+        if chain[-1] in trusted:
+            yield chain
+            return
+        yield from ((*chain, one) for one in trusted if _has_issued(one, chain[-1]))
+        # Each is tried once, so that authorities that sign each other can't keep the operator busy.
+        issuers = [one for one in unused if _has_issued(one, chain[-1])]
+        unused[:] = [one for one in unused if one not in issuers]
+        for one in issuers:
+            yield from extend((*chain, one))
+
+    return tuple(extend(presented[:1]))
+
+
+def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    if certificate.issuer != issuer.subject:
+        return False
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except InvalidSignature:
+        return False
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        pass  # can't be checked here, and a false alarm would hold up restarts
+    return True

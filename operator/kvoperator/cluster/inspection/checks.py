@@ -1,0 +1,144 @@
+"""Checks the content of Secrets against what their certificates are used for."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.oid import ExtendedKeyUsageOID
+from kvnode.net.tls_names import describe, is_for, names_of, serves
+
+from kvoperator.cluster.inspection.chains import Chain, chain_to, decode, end_s, has_key_of, start_s
+from kvoperator.model.inspection import CertificateReason, Finding, Inspection
+from kvoperator.model.status import to_timestamp
+
+__all__ = ["Files", "Use", "check"]
+
+Files = Mapping[str, bytes]
+
+_USAGES: Final = {
+    "serverAuth": ExtendedKeyUsageOID.SERVER_AUTH,
+    "clientAuth": ExtendedKeyUsageOID.CLIENT_AUTH,
+}
+_WARNING_S: Final = 30 * 86400.0
+_WARNING_SHARE: Final = 1 / 6
+"""Or this share of a certificate's life, if that is less. Issuers usually renew when a third is left."""
+_SKEW_S: Final = 60.0
+"""The issuer's clock may be ahead by this much."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Use:
+    """One side of a connection presents the certificate of ``secret``, and the other side checks it."""
+
+    secret: str
+    trusted_by: str
+    """The Secret with the other side's ``ca.crt``."""
+    usages: tuple[str, ...]
+    hosts: tuple[str, ...] = ()
+    """The certificate must be valid for all of these."""
+    peer_name: str | None = None
+    """An alternative name that the certificate must have."""
+    service_names: tuple[str, ...] = ()
+    """Applications need one of these names; the members and the operator don't."""
+
+
+def check(uses: Sequence[Use], secrets: Mapping[str, Files], now_s: float) -> Inspection:
+    """Check all that can be checked with ``secrets``, which may lack some."""
+    findings: list[Finding] = []
+    expiries_s: dict[str, float] = {}
+    unreadable: list[str] = []
+    for use in uses:
+        if use.secret not in secrets:
+            continue
+        files, name = secrets[use.secret], use.secret
+        presented = decode(files.get("tls.crt", b""))
+        if not presented:
+            if presented is None:
+                unreadable.append(name)
+            else:
+                findings.append(_invalid(name, "certificate", "tls.crt"))
+            continue
+        findings += _check_key(name, files, presented[0])
+        findings += _check_names(use, presented[0])
+        findings += _check_usages(use, presented[0])
+        chain: Chain = ()
+        if use.trusted_by in secrets:
+            trusted = decode(secrets[use.trusted_by].get("ca.crt", b""))
+            if trusted is None:
+                unreadable.append(use.trusted_by)
+            elif not trusted:
+                findings.append(_invalid(use.trusted_by, "certificate", "ca.crt"))
+            elif not (chain := chain_to(trusted, presented, now_s)):
+                findings.append(_wrong_authority(use, presented))
+        chain = chain or presented[:1]
+        findings += _check_times(name, chain, now_s)
+        expiries_s[name] = min(*map(end_s, chain), expiries_s.get(name, end_s(chain[0])))
+    order = list(CertificateReason)
+    return Inspection(
+        findings=tuple(sorted(dict.fromkeys(findings), key=lambda one: order.index(one.reason))),
+        expiries_s=expiries_s,
+        unreadable=tuple(dict.fromkeys(unreadable)),
+    )
+
+
+def _invalid(secret: str, what: str, key: str) -> Finding:
+    return Finding(CertificateReason.INVALID, f"Secret {secret} has no {what} in {key}")
+
+
+def _wrong_authority(use: Use, presented: Chain) -> Finding:
+    message = (
+        f"the certificate in Secret {use.secret} is from {presented[0].issuer.rfc4514_string()}, "
+        f"but no authority in ca.crt of Secret {use.trusted_by} has signed it"
+    )
+    return Finding(CertificateReason.WRONG_AUTHORITY, message)
+
+
+def _check_key(secret: str, files: Files, certificate: x509.Certificate) -> Iterator[Finding]:
+    fits = has_key_of(files.get("tls.key", b""), certificate)
+    if fits is None:
+        yield _invalid(secret, "private key without a password", "tls.key")
+    elif not fits:
+        message = f"tls.key in Secret {secret} doesn't belong to the first certificate in tls.crt"
+        yield Finding(CertificateReason.KEY_MISMATCH, message)
+
+
+def _check_names(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:
+    described = describe(certificate.public_bytes(Encoding.PEM))
+    has = ", ".join(names_of(described)[:5]) or "no DNS name"
+    text = f"the certificate in Secret {use.secret} is valid for {has}, but not for "
+    missing = [host for host in use.hosts if not serves(described, host)]
+    if use.peer_name and not is_for(described, use.peer_name):
+        missing.append(use.peer_name)
+    if missing:
+        yield Finding(CertificateReason.WRONG_NAME, text + missing[0])
+    elif use.service_names and not any(serves(described, host) for host in use.service_names):
+        yield Finding(CertificateReason.SERVICE_NAME_MISSING, text + use.service_names[0])
+
+
+def _check_usages(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:
+    try:
+        allowed = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return
+    for usage in use.usages:
+        if _USAGES[usage] not in allowed and ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE not in allowed:
+            message = f"the certificate in Secret {use.secret} lacks the extended key usage {usage}"
+            yield Finding(CertificateReason.WRONG_USAGE, message)
+
+
+def _check_times(secret: str, chain: Chain, now_s: float) -> Iterator[Finding]:
+    reasons = CertificateReason
+    for one in chain:
+        what, expired, expiring = f"the certificate in Secret {secret}", reasons.EXPIRED, reasons.EXPIRING
+        if one is not chain[0]:
+            what = f"the authority {one.subject.rfc4514_string()} of {what}"
+            expired, expiring = reasons.AUTHORITY_EXPIRED, reasons.AUTHORITY_EXPIRING
+        first_s, last_s = start_s(one), end_s(one)
+        if now_s > last_s:
+            yield Finding(expired, f"{what} expired at {to_timestamp(last_s)}")
+        elif now_s < first_s - _SKEW_S:
+            yield Finding(reasons.NOT_YET_VALID, f"{what} is not valid before {to_timestamp(first_s)}")
+        elif last_s - now_s < min(_WARNING_S, (last_s - first_s) * _WARNING_SHARE):
+            yield Finding(expiring, f"{what} expires at {to_timestamp(last_s)}")

@@ -1,0 +1,79 @@
+"""Reads the Secrets that a cluster's spec names, and checks them."""
+
+import base64
+from dataclasses import replace
+
+from kvoperator.clients.cache import Cache
+from kvoperator.clients.kube import SECRETS
+from kvoperator.cluster.inspection.checks import Files, Use, check
+from kvoperator.errors import KubeRefusedError
+from kvoperator.model import names
+from kvoperator.model.inspection import CertificateReason, Finding, Inspection
+from kvoperator.model.observed import Observed
+from kvoperator.model.spec import ClusterSpec
+
+__all__ = ["inspect_certificates"]
+
+
+async def inspect_certificates(
+    cache: Cache, spec: ClusterSpec, observed: Observed, now_s: float, *, is_second_look: bool
+) -> Inspection | None:
+    """None for a cluster without TLS."""
+    uses = _uses(spec, observed)
+    if not uses:
+        return None
+    if not is_second_look:
+        found = await _inspect(cache, uses, observed.namespace, now_s)
+        if not found.findings:
+            return found
+    # The cache keeps Secrets for minutes. They may have been renewed since then, or spoiled.
+    cache.forget_secrets(observed.namespace)
+    return await _inspect(cache, uses, observed.namespace, now_s)
+
+
+def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
+    tls, cluster, namespace = spec.tls, observed.name, observed.namespace
+    if tls is None:
+        return []
+    domain = f"{names.headless_name(cluster)}.{namespace}.svc"
+    hosts = tuple(f"{names.pod_name(cluster, ordinal)}.{domain}" for ordinal in range(spec.replicas))
+    service = f"{cluster}.{namespace}.svc"
+    uses = [
+        Use(
+            secret=tls.peer_secret,
+            trusted_by=tls.peer_secret,
+            usages=("serverAuth", "clientAuth"),
+            hosts=hosts,
+            peer_name=tls.peer_host_name,
+        ),
+        Use(
+            secret=tls.client_secret,
+            trusted_by=tls.operator_secret,
+            usages=("serverAuth",),
+            hosts=hosts,
+            service_names=(service, f"{service}.cluster.local", f"{cluster}.{namespace}", cluster),
+        ),
+    ]
+    if tls.requires_client_certificate:
+        uses.append(Use(secret=tls.operator_secret, trusted_by=tls.client_secret, usages=("clientAuth",)))
+    return uses
+
+
+async def _inspect(cache: Cache, uses: list[Use], namespace: str, now_s: float) -> Inspection:
+    secrets: dict[str, Files] = {}
+    refused, missing = [], []
+    for name in dict.fromkeys(name for use in uses for name in (use.secret, use.trusted_by)):
+        try:
+            secret = await cache.get(SECRETS, namespace, name)
+        except KubeRefusedError:
+            refused.append(name)  # the operator needs only its own Secret
+            continue
+        if secret is None:
+            missing.append(name)
+        else:
+            secrets[name] = {
+                key: base64.b64decode(text or "") for key, text in (secret.get("data") or {}).items()
+            }
+    found = check(uses, secrets, now_s)
+    absent = (Finding(CertificateReason.SECRET_MISSING, f"Secret {name} does not exist") for name in missing)
+    return replace(found, findings=(*absent, *found.findings), unreadable=(*refused, *found.unreadable))

@@ -1,0 +1,159 @@
+"""Puts the cause of a problem into the condition Ready, whose reason `kubectl get` shows."""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, ConditionType, Reason
+from kvoperator.model.inspection import CertificateCondition
+from kvoperator.model.observed import ExitCode, ObservedPod
+from kvoperator.model.status import from_timestamp
+
+__all__ = ["Cause", "with_cause"]
+
+
+class Cause(StrEnum):
+    """Why a member doesn't run, or doesn't answer."""
+
+    CONTAINER_FAILED = "ContainerFailed"
+    CRASH_LOOP = "CrashLoop"
+    IMAGE_PULL_FAILED = "ImagePullFailed"
+    INIT_FAILED = "InitFailed"
+    MOUNT_FAILED = "MountFailed"
+    NODE_LOST = "NodeLost"
+    OUT_OF_MEMORY = "OutOfMemory"
+    QUOTA_EXCEEDED = "QuotaExceeded"
+    SECRET_MISSING = "SecretMissing"
+    SNAPSHOT_MISSING = "SnapshotMissing"
+    STORAGE_CLASS_MISSING = "StorageClassMissing"
+    UNSCHEDULABLE = "Unschedulable"
+    VOLUME_PENDING = "VolumePending"
+
+
+_WARNINGS: Final = frozenset({*CertificateCondition})
+"""While only conditions of these types are False, the cluster stays Ready, but with their reason."""
+_VAGUE: Final = frozenset(
+    {
+        Reason.BOOTSTRAPPING,
+        Reason.CERTIFICATES,
+        Reason.DEADLINE_EXCEEDED,
+        Reason.MEMBERS_UNHEALTHY,
+        Reason.PODS_NOT_READY,
+        Reason.RECONCILING,
+        Reason.REPAIRING,
+        Reason.RESTORING,
+        Reason.ROLLING_OUT,
+        Reason.SCALING_OUT,
+        Reason.UNREACHABLE,
+    }
+)
+"""These say what doesn't happen, but not why."""
+_PATIENCE_S: Final = 10.0
+"""A new pod normally waits some seconds for its volume and its Secrets."""
+_NO_SECRET: Final = re.compile(r'secrets? "[^"]+" not found|^Secret .* (does not exist|has no )')
+
+
+class _Found(NamedTuple):
+    reason: str
+    message: str
+
+
+def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]) -> Condition:
+    """Ready is never AllGood while a condition of a lane is False."""
+    unwell = [one for one in of_lanes if one.status == ConditionStatus.FALSE]
+    problems = [one for one in unwell if one.type not in _WARNINGS]
+    faults = context.observed.certificates.faults if context.observed.certificates else ()
+    causes = [_Found(one.reason.value, one.message) for one in faults]
+    if ready.status == ConditionStatus.TRUE:
+        causes += [_Found(one.reason, one.message) for one in problems]
+        if causes:
+            return replace(ready, status="False", reason=causes[0].reason, message=causes[0].message)
+        return replace(ready, reason=unwell[0].reason, message=unwell[0].message) if unwell else ready
+    if ready.reason not in _VAGUE:
+        return _with_message(ready, causes[0].message) if causes else ready
+    of_pods = list(_of_members(context))
+    # A lane may know why a Secret is missing, or why a member doesn't answer.
+    causes += [one for one in of_pods if one.reason not in (Cause.SECRET_MISSING, Reason.UNREACHABLE)]
+    causes += [_Found(one.reason, one.message) for one in problems if _is_lasting(context, one)]
+    causes += of_pods
+    if not causes:
+        return ready
+    return replace(_with_message(ready, causes[0].message), reason=str(causes[0].reason))
+
+
+def _with_message(ready: Condition, cause: str) -> Condition:
+    if cause.split(": ", 1)[-1] in ready.message:
+        return ready
+    return replace(ready, message=f"{cause}; {ready.message}"[:MAX_MESSAGE_LENGTH])
+
+
+def _is_lasting(context: Context, problem: Condition) -> bool:
+    """Whether a lane's condition is more than a normal step, or a result of the members' absence."""
+    is_normal = problem.reason in _VAGUE or problem.reason == Reason.PENDING
+    return not is_normal and _false_for_s(context, problem.type) >= _PATIENCE_S
+
+
+def _false_for_s(context: Context, kind: str) -> float:
+    for one in context.observed.status.conditions:
+        if one.type == kind and one.status == ConditionStatus.FALSE:
+            return context.now_s - from_timestamp(one.last_transition)
+    return 0.0
+
+
+def _of_members(context: Context) -> Iterator[_Found]:
+    observed, workload = context.observed, context.observed.workload
+    source = observed.snapshot_source
+    if source is not None and source.reason.endswith(("does not exist", "has failed")):
+        yield _Found(Cause.SNAPSHOT_MISSING, source.reason)
+    for claim in context.own_claims:
+        if claim.phase == "Pending" and claim.warning:
+            is_class = re.search("storageclass.* not found", claim.warning)
+            yield _Found(
+                Cause.STORAGE_CLASS_MISSING if is_class else Reason.PROVISIONING_FAILED, claim.warning
+            )
+    if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
+        yield _Found(
+            Cause.QUOTA_EXCEEDED if "quota" in workload.warning else Reason.REFUSED, workload.warning
+        )
+    for pod in observed.pods:
+        if pod.is_node_lost:
+            yield _Found(Cause.NODE_LOST, f"the node of {pod.name} doesn't report")
+        elif not (pod.is_running or pod.is_terminating) and (cause := _of_pod(pod, context.now_s)):
+            yield _Found(cause, f"{pod.name}: {pod.message}")
+    if _false_for_s(context, ConditionType.READY) >= _PATIENCE_S and _NO_SECRET.search(
+        observed.member_problem
+    ):
+        yield _Found(Cause.SECRET_MISSING, observed.member_problem)
+    first = observed.pod(0)
+    is_silent = observed.status.cluster_id is None and context.view.membership is None
+    if (
+        is_silent
+        and first
+        and first.is_running
+        and context.now_s - max(first.created_s, first.started_s) > START_S
+    ):
+        yield _Found(Reason.UNREACHABLE, "")
+
+
+def _of_pod(pod: ObservedPod, now_s: float) -> Cause | None:
+    """Why a pod doesn't run; None while that is normal."""
+    message, waiting, ended = pod.message, pod.waiting_reason or "", pod.last_exit
+    if re.search("ErrImage|ImagePull|InvalidImageName", f"{waiting} {message}"):
+        return Cause.IMAGE_PULL_FAILED
+    if re.match(r"init container \S+ failed", message):
+        return Cause.INIT_FAILED
+    if re.search("(Create|Run)Container(Config)?Error", f"{waiting} {message}"):
+        return Cause.CONTAINER_FAILED
+    # With one of its own exit codes, a member asks to be replaced.
+    if ended is not None and ended.code not in (0, *ExitCode):
+        return Cause.OUT_OF_MEMORY if "OOMKilled" in ended.message else Cause.CRASH_LOOP
+    if now_s - pod.created_s < _PATIENCE_S:
+        return None
+    if waiting == "Unschedulable":
+        return Cause.VOLUME_PENDING if "unbound immediate" in message else Cause.UNSCHEDULABLE
+    if _NO_SECRET.search(message):
+        return Cause.SECRET_MISSING
+    return Cause.MOUNT_FAILED if re.search("[Mm]ount|[Aa]ttach", message) else None
