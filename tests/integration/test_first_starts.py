@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import grpc
+import pytest
 from kvclient import txn
 from kvclient.aio import Client
 from kvnode.pb import rpc_pb2 as pb
@@ -18,6 +19,7 @@ from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
 MakeCluster = Callable[..., ClusterProcesses]
 
 
+@pytest.mark.fresh_processes
 def test_a_member_killed_at_any_moment_of_its_first_start_starts_again(cluster: MakeCluster) -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")

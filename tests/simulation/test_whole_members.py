@@ -29,6 +29,7 @@ def run(seed: int, plan: SimPlan) -> Counter[str]:
 
 
 @each_plan
+@pytest.mark.sample(3)
 def test_clients_notice_no_failures_of_members(plan: SimPlan) -> None:
     # Each plan has a seed of its own. Otherwise all would have their faults at the same moments.
     counts = run(list(PLANS.values()).index(plan), plan)
