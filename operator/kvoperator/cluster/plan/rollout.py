@@ -1,5 +1,6 @@
 """Restarting members whose pods are outdated: one at a time, the leader last."""
 
+from collections.abc import Collection
 from dataclasses import replace
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, continue_operation, wait
@@ -10,7 +11,7 @@ from kvoperator.model.actions import DeletePod
 from kvoperator.model.conditions import Reason
 from kvoperator.model.status import OperationType, Step
 
-__all__ = ["roll_out"]
+__all__ = ["not_serving", "roll_out"]
 
 
 def roll_out(context: Context) -> Decision | None:
@@ -40,7 +41,7 @@ def roll_out(context: Context) -> Decision | None:
         context, OperationType.ROLLOUT, ordinal, Step.RESTART_POD, member_id=member.id
     )
     if len(view.voter_ids) > 1:
-        away = _not_serving(context, besides=ordinal)
+        away = not_serving(context, besides=(ordinal,))
         if away is not None and view.health(member) is Health.HEALTHY:
             # The operation keeps naming the last restarted pod, so that only its absence counts as planned.
             if context.operation is not None and context.operation.type is OperationType.ROLLOUT:
@@ -66,7 +67,8 @@ def roll_out(context: Context) -> Decision | None:
     return act(action, f"restarting {pod.name}", reason=Reason.ROLLING_OUT, operation=operation)
 
 
-def _not_serving(context: Context, *, besides: int) -> str | None:
+def not_serving(context: Context, *, besides: Collection[int]) -> str | None:
+    """The name of a member that isn't healthy and ready."""
     for ordinal, member in context.view.by_ordinal.items():
         pod = context.observed.pod(ordinal)
         is_serving = (
@@ -75,7 +77,7 @@ def _not_serving(context: Context, *, besides: int) -> str | None:
             and pod.is_ready
             and not pod.is_terminating
         )
-        if ordinal != besides and not is_serving:
+        if ordinal not in besides and not is_serving:
             return context.pod_name(ordinal)
     return None
 
@@ -84,7 +86,7 @@ def _wait_for_restarted(context: Context) -> Decision | None:
     operation = context.operation
     if operation is None or operation.type is not OperationType.ROLLOUT:
         return None
-    away = _not_serving(context, besides=-1)
+    away = not_serving(context, besides=())
     if away is None:
         return None
     waiting = continue_operation(context, OperationType.ROLLOUT, operation.ordinal, Step.WAIT_HEALTHY)

@@ -1,0 +1,126 @@
+"""A change of the members' image: `spec.upgrade`, `status.upgrade`, and which versions may follow which."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = [
+    "ANNOTATION_RETRY",
+    "Upgrade",
+    "UpgradeFacts",
+    "UpgradePhase",
+    "UpgradeSpec",
+    "may_be_downgrade",
+    "parse_upgrade",
+    "read_upgrade_spec",
+    "why_too_old",
+]
+
+ANNOTATION_RETRY: Final = "kvcluster.dev/retry-upgrade"
+"""Each new value starts one more attempt."""
+
+_FIRST_VERSIONS: Final = {0: (0, 0), 1: (0, 2)}
+"""The first major and minor version that understands each feature level."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpgradeSpec:
+    snapshot_target: Mapping[str, object] | None = None
+    """Becomes `spec.target` of a KVSnapshot."""
+    forced_version: str | None = None
+    """The version to go to without checks, and without going back."""
+
+
+class UpgradePhase(StrEnum):
+    CHECKING = "Checking"
+    SNAPSHOTTING = "Snapshotting"
+    ROLLING_OUT = "RollingOut"
+    """Only in this phase do new pods get the new image."""
+    REFUSED = "Refused"
+    ROLLED_BACK = "RolledBack"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Upgrade:
+    """It is in the status from the change of the spec until all members serve with the new image."""
+
+    old_image: str
+    new_image: str
+    phase: UpgradePhase = UpgradePhase.CHECKING
+    attempt: str = ""
+    """The value of ANNOTATION_RETRY when this attempt began."""
+    snapshot: str = ""
+    message: str = ""
+
+    @property
+    def has_failed(self) -> bool:
+        return self.phase in (UpgradePhase.REFUSED, UpgradePhase.ROLLED_BACK)
+
+    def to_json(self) -> dict[str, object]:
+        fields = {
+            "fromImage": self.old_image,
+            "toImage": self.new_image,
+            "phase": self.phase.value,
+            "attempt": self.attempt,
+            "snapshot": self.snapshot,
+            "message": self.message,
+        }
+        return {name: value for name, value in fields.items() if value}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpgradeFacts:
+    """What a pass observes only before an upgrade."""
+
+    feature_level: int | None = None
+    snapshot_phase: str | None = None
+    """None if the upgrade's KVSnapshot doesn't exist."""
+    snapshot_message: str = ""
+
+
+def read_upgrade_spec(reader: Reader) -> UpgradeSpec:
+    target = reader.value("snapshotTarget")
+    if target is not None and not (isinstance(target, Mapping) and len(target) == 1):
+        raise SpecError(reader.path("snapshotTarget"), None, "set to exactly one place, such as pvc or s3")
+    found = UpgradeSpec(snapshot_target=target, forced_version=reader.text("forceVersion"))
+    reader.refuse_others()
+    return found
+
+
+def parse_upgrade(reader: Reader) -> Upgrade | None:
+    old_image, new_image, phase = (reader.text(name) for name in ("fromImage", "toImage", "phase"))
+    if old_image is None or new_image is None or phase is None or phase not in tuple(UpgradePhase):
+        return None
+    return Upgrade(
+        old_image=old_image,
+        new_image=new_image,
+        phase=UpgradePhase(phase),
+        attempt=reader.text("attempt") or "",
+        snapshot=reader.text("snapshot") or "",
+        message=reader.text("message") or "",
+    )
+
+
+def may_be_downgrade(old_tag: str, new_tag: str) -> bool:
+    """Whether the feature level decides about this step. A new tag that is no version can't be judged."""
+    old, new = _minor_version(old_tag), _minor_version(new_tag)
+    return new is not None and (old is None or new < old)
+
+
+def why_too_old(new_tag: str, feature_level: int) -> str:
+    """Why this version can't read the data of a cluster with this level; empty if it can."""
+    new, needed = _minor_version(new_tag), _FIRST_VERSIONS.get(feature_level)
+    if new is None or (needed is not None and new >= needed):
+        return ""
+    if needed is None:
+        return f"the cluster has feature level {feature_level}, which this operator doesn't know"
+    return f"the cluster has feature level {feature_level}, which needs {needed[0]}.{needed[1]}.0 or later"
+
+
+def _minor_version(tag: str) -> tuple[int, int] | None:
+    found = re.fullmatch(r"v?(\d+)\.(\d+)\.\d+(-.+)?", tag)
+    return None if found is None else (int(found[1]), int(found[2]))
