@@ -254,7 +254,7 @@ async def test_a_broken_image_stops_at_the_first_pod() -> None:
     good = pod["metadata"]["annotations"]["kvcluster.dev/spec-hash"]
     world.run_kubelet = kubelet_without_the_image  # type: ignore[method-assign,assignment]
     world.change_spec({"version": "no-such"})
-    for _ in range(40):
+    for _ in range(10):  # later, the old version would come back
         world.now_s += 5
         world.run_controllers()
         await world.operator_pass()

@@ -8,7 +8,7 @@ Services or Jobs, because Kubernetes deletes them together with their owner.
   verbs: [get, list, watch, patch]
 - apiGroups: [kvcluster.dev]
   resources: [kvsnapshots]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, create]
 - apiGroups: [kvcluster.dev]
   resources: [kvclusters/status, kvsnapshots/status, kvusers/status]
   verbs: [patch]

@@ -6,6 +6,7 @@ that don't answer are missing from the result.
 
 import asyncio
 import logging
+import re
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -114,6 +115,10 @@ class MemberApi(Protocol):
 
     async def observe(self, endpoints: Mapping[int, str]) -> MemberReport: ...
 
+    async def feature_level(self, endpoint: str) -> int | None:
+        """The cluster's feature level; None without an answer."""
+        ...
+
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
         """Raises MemberError."""
         ...
@@ -212,6 +217,19 @@ class MemberClient:
             if _is_access_refused(error):
                 return _Answer(status=status, problem=_AUTH_PROBLEM.format(error.text))
         return _Answer(status=status or (await self._status_over_http(endpoint))[1])
+
+    async def feature_level(self, endpoint: str) -> int | None:
+        context = None if self._tls_directory is None else client_context(self._tls_directory)
+        timeout = aiohttp.ClientTimeout(total=_READ_TIMEOUT_S)
+        try:
+            async with (
+                aiohttp.ClientSession(timeout=timeout, raise_for_status=True) as session,
+                session.get(f"{endpoint}/metrics", ssl=context or True) as response,
+            ):
+                found = re.search(r"^kvnode_cluster_feature_level (\d+)", await response.text(), re.MULTILINE)
+        except (aiohttp.ClientError, TimeoutError, OSError):
+            return None
+        return int(found[1]) if found else 0  # version 0.1.0 has no levels
 
     async def _status_over_http(self, endpoint: str) -> tuple[int, MemberStatus | None]:
         """Ask a member that doesn't serve gRPC yet. Return the HTTP code (0 without an answer) and its

@@ -48,7 +48,6 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
     if ordinal is None:
         return None
     labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
-    containers = pod["spec"].get("containers") or ()
     container: Mapping[str, Any] = next(
         (one for one in status.get("containerStatuses") or () if one.get("name") == names.CONTAINER), {}
     )
@@ -78,7 +77,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         uid=metadata["uid"],
         ordinal=ordinal,
         phase=status.get("phase") or "Pending",
-        image=next((one["image"] for one in containers if one["name"] == names.CONTAINER), ""),
+        image=_member_image(pod["spec"]),
         is_ready=is_ready,
         is_terminating=is_terminating,
         is_running="running" in state,
@@ -209,6 +208,8 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         created_s=from_timestamp(metadata.get("creationTimestamp")),
         claim_size=str((claim.get("resources") or {}).get("requests", {}).get("storage", "")),
         storage_class=claim.get("storageClassName"),
+        image=_member_image(spec.get("template", {}).get("spec", {})),
+        spec_hash=template.get(names.ANNOTATION_SPEC_HASH),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
         forced_member=_forced_member(stateful_set),
         recovery_started_s=_recovery_started_s(spec.get("template", {}).get("spec", {})),
@@ -219,6 +220,11 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         is_terminating="deletionTimestamp" in metadata,
         is_owned=is_controlled_by(stateful_set, owner_uid),
     )
+
+
+def _member_image(pod_spec: Mapping[str, Any]) -> str:
+    containers = pod_spec.get("containers") or ()
+    return next((one.get("image", "") for one in containers if one["name"] == names.CONTAINER), "")
 
 
 def _forced_member(stateful_set: Mapping[str, Any]) -> str:

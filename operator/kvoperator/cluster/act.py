@@ -14,6 +14,7 @@ from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
     PODS,
+    SNAPSHOTS,
     KubeApi,
     Manifest,
     resource_of,
@@ -26,6 +27,7 @@ from kvoperator.model.actions import (
     AddLearner,
     ApplyChild,
     ConsumeAnnotation,
+    CreateSnapshot,
     DeleteClaim,
     DeleteObject,
     DeletePod,
@@ -124,6 +126,15 @@ async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi 
             return [
                 Event(reason="VolumeResized", message=f"resizing volume claim {action.name} to {action.size}")
             ]
+        case CreateSnapshot():
+            snapshot = {
+                "apiVersion": SNAPSHOTS.api_version,
+                "kind": SNAPSHOTS.kind,
+                "metadata": {"name": action.name, "namespace": namespace},
+                "spec": {"clusterRef": {"name": target.name}, "target": dict(action.target)},
+            }
+            await kube.create(SNAPSHOTS, namespace, snapshot)
+            return [Event(reason="SnapshotRequested", message=f"created KVSnapshot {action.name}")]
         case ConsumeAnnotation():
             await _consume(action, target, kube)
             if action.refusal:

@@ -28,6 +28,7 @@ from kvoperator.cluster.lanes.table import Lane, all_lanes
 from kvoperator.cluster.memory import Memory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_objects
+from kvoperator.cluster.observe_upgrade import with_upgrade_facts
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
@@ -138,6 +139,7 @@ class _Pass:
         spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         observed = await observe(kube, tools.connect, cluster, spec, tools.default_images, now_s)
         observed = replace(observed, operator_namespace=tools.operator_namespace)
+        observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await self._memory.warnings.add_to(observed, spec)
         observed = self._memory.with_refused_growth(observed, spec, now_s)
         return observed, context_of(spec, observed, now_s, self._memory.attempts[SERIAL])

@@ -18,8 +18,16 @@ _UNREPORTED: Final = (
     ConditionType.READY,
 )
 _GOOD_WHEN_FALSE: Final = (ConditionType.DEGRADED, ConditionType.SPEC_INVALID)
-_NORMAL_REASONS: Final = (Reason.BOOTSTRAPPING, Reason.PENDING, Reason.RESIZING)
-"""These occur whenever members or volumes are added or enlarged, so they cause no warning."""
+_NORMAL_REASONS: Final = (
+    Reason.BOOTSTRAPPING,
+    Reason.PENDING,
+    Reason.RESIZING,
+    Reason.UPGRADING,
+    Reason.HIBERNATING,
+    Reason.HIBERNATED,
+    Reason.WAKING,
+)
+"""These belong to changes that the user has asked for, so they cause no warning."""
 
 
 async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -> None:

@@ -1,8 +1,10 @@
 """Choosing the members' image."""
 
+from dataclasses import replace
+
 from kvoperator.model.spec import ImageSpec
 
-__all__ = ["node_image", "version_of"]
+__all__ = ["node_image", "version_of", "with_image"]
 
 
 def node_image(image: ImageSpec, default: str) -> str:
@@ -24,6 +26,12 @@ def version_of(image: str) -> str:
     """The image's tag, or its digest if it has no tag."""
     _, tag, digest = _parts(image)
     return tag or digest
+
+
+def with_image(spec: ImageSpec, image: str) -> ImageSpec:
+    """The same settings for another image."""
+    repository, tag, digest = _parts(image)
+    return replace(spec, repository=repository, version=tag + (digest and f"@{digest}") or None)
 
 
 def _parts(image: str) -> tuple[str, str, str]:

@@ -16,6 +16,7 @@ __all__ = [
     "ApplyChild",
     "BriefAction",
     "ConsumeAnnotation",
+    "CreateSnapshot",
     "DeleteClaim",
     "DeleteObject",
     "DeletePod",
@@ -161,6 +162,14 @@ class ConsumeAnnotation:
     """Message to the user if the request is refused; empty if it is accepted."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateSnapshot:
+    """Create a KVSnapshot of the cluster. It has no owner, so it outlives the cluster."""
+
+    name: str
+    target: Mapping[str, object]
+
+
 BriefAction = ApplyChild | PatchPod | PatchClaim
 """One of many short steps. Each names the object's version or uid, so that the API server refuses it if the
 object was replaced."""
@@ -178,6 +187,7 @@ Action = (
     | DeleteClaim
     | ResizeClaim
     | ConsumeAnnotation
+    | CreateSnapshot
     | MembershipChange
 )
 
@@ -197,7 +207,7 @@ def needs_second_look(action: Action) -> bool:
             return action.replicas < action.before
         case PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation():
             return False  # the API server refuses them if the object was replaced
-        case AddLearner() | UpdateMember() | MoveLeader():
+        case AddLearner() | UpdateMember() | MoveLeader() | CreateSnapshot():
             return False  # they take no vote and no data away
         case _:
             assert_never(action)
@@ -234,5 +244,7 @@ def describe(action: Action) -> str:
             return f"set peer URL of {action.pod_name} ({action.member_id:x}) to {action.peer_url}"
         case MoveLeader():
             return f"move leadership from {action.from_name} to {action.target_name}: {action.why}"
+        case CreateSnapshot():
+            return f"create KVSnapshot {action.name}"
         case ConsumeAnnotation():
             return action.refusal or f"remove annotation {action.name}={action.value}"

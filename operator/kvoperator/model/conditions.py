@@ -26,6 +26,8 @@ class ConditionType(StrEnum):
     DEGRADED = "Degraded"
     STORAGE_READY = "StorageReady"
     SPEC_INVALID = "SpecInvalid"
+    HIBERNATED = "Hibernated"
+    UPGRADED = "Upgraded"
     PAUSED = "Paused"
     PEERS_PROTECTED = "PeersProtected"
     POLICIES_RESPECTED = "PoliciesRespected"
@@ -47,6 +49,8 @@ class Reason(StrEnum):
     DETACHING = "Detaching"
     FOREIGN_MEMBER = "ForeignMember"
     FOREIGN_VOLUME = "ForeignVolume"
+    HIBERNATED = "Hibernated"
+    HIBERNATING = "Hibernating"
     LOST = "Lost"
     MEMBERS_UNHEALTHY = "MembersUnhealthy"
     NAME_TAKEN = "NameTaken"
@@ -82,8 +86,12 @@ class Reason(StrEnum):
     UNEXPLAINED = "Unexplained"
     UNREACHABLE = "Unreachable"
     UNREADABLE = "Unreadable"
+    UPGRADE_REFUSED = "UpgradeRefused"
+    UPGRADE_ROLLED_BACK = "UpgradeRolledBack"
+    UPGRADING = "Upgrading"
     VALID = "Valid"
     VOLUMES_MISSING = "VolumesMissing"
+    WAKING = "Waking"
 
 
 class ConditionStatus(StrEnum):

@@ -11,6 +11,7 @@ from typing import NewType
 
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.status import Images, PreviousStatus
+from kvoperator.model.upgrade import UpgradeFacts
 
 __all__ = [
     "ChildKind",
@@ -156,6 +157,9 @@ class ObservedWorkload:
     replicas: int
     claim_size: str
     """Storage size in the claim template. New claims start with it; it can't be changed."""
+    image: str = ""
+    """The members' image in the pod template."""
+    spec_hash: str | None = None
     created_s: float = 0.0
     storage_class: str | None = None
     initial_state: str | None = None
@@ -259,6 +263,7 @@ class Observed:
     """The statuses, by ordinal of the pod that answered."""
     member_problem: str = ""
     """Why the members could not be asked or did not answer, such as a missing Secret."""
+    upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     shares_authority: bool | None = False
     """The same authority signs the certificates of clients and of peers. None if the operator can't tell."""

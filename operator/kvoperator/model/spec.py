@@ -15,6 +15,7 @@ from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.quantity import duration_text, parse_quantity
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.tls import TlsSpec, read_tls
+from kvoperator.model.upgrade import UpgradeSpec, read_upgrade_spec
 from kvoperator.model.v1alpha1 import with_new_names
 
 __all__ = [
@@ -157,6 +158,7 @@ class ClusterSpec:
     auth_secret: str | None = None
     """Secret with the username and password of a user that has the role root."""
     restore: RestoreSpec | None = None
+    upgrade: UpgradeSpec = field(default_factory=UpgradeSpec)
     is_paused: bool = False
     is_hibernated: bool = False
     """No member runs. Lanes go on, but must not ask the members or report their absence as a fault."""
@@ -205,6 +207,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         allow_list=read_allow_list(reader.section("networkPolicy")),
         auth_secret=reader.section("auth").text("secretName"),
         restore=_restore(reader.section("bootstrap")),
+        upgrade=read_upgrade_spec(reader.section("upgrade")),
         is_paused=reader.boolean("paused", False),
         is_hibernated=reader.boolean("hibernated", False),
         repair_mode=RepairMode(repair.choice("mode", RepairMode, RepairMode.AUTOMATIC)),

@@ -1,7 +1,7 @@
 """`KVCluster.status`: all that users see, and the part that later passes read back.
 
-Later passes read the cluster ID, the images from the cluster's creation, the current operation, and the names
-and IDs of the members. Everything else is computed anew in every pass.
+Later passes read the cluster ID, the images from the cluster's creation, the current operation and upgrade,
+and the names and IDs of the members. Everything else is computed anew in every pass.
 """
 
 from collections.abc import Mapping
@@ -12,6 +12,7 @@ from enum import StrEnum
 from kvoperator.model.conditions import Condition, parse_conditions
 from kvoperator.model.names import ordinal_of
 from kvoperator.model.reading import Reader
+from kvoperator.model.upgrade import Upgrade, parse_upgrade
 
 __all__ = [
     "ClusterStatus",
@@ -84,6 +85,7 @@ class PreviousStatus:
     cluster_id: int | None = None
     images: Images | None = None
     operation: Operation | None = None
+    upgrade: Upgrade | None = None
     member_ids: Mapping[int, int | None] = field(default_factory=dict)
     """The member of each pod, by ordinal; None for a member whose ID is unknown."""
     conditions: tuple[Condition, ...] = ()
@@ -125,6 +127,7 @@ class ClusterStatus:
     """Pod name and term."""
     operation: Operation | None = None
     operation_target: str = ""
+    upgrade: Upgrade | None = None
 
     def to_json(self) -> dict[str, object]:
         status: dict[str, object] = {
@@ -146,6 +149,8 @@ class ClusterStatus:
             status["version"] = self.version
         if self.images is not None:
             status["images"] = {"node": self.images.node, "agent": self.images.agent}
+        if self.upgrade is not None:
+            status["upgrade"] = self.upgrade.to_json()
         if self.leader is not None:
             status["leader"] = {"member": self.leader[0], "term": self.leader[1]}
         if self.operation is not None:
@@ -201,6 +206,7 @@ def parse_previous_status(cluster: str, status: Mapping[str, object]) -> Previou
         cluster_id=parse_id(reader.text("clusterID")),
         images=Images(node=node, agent=agent) if node and agent else None,
         operation=_parse_operation(cluster, reader.section("operation")),
+        upgrade=parse_upgrade(reader.section("upgrade")),
         member_ids=dict(sorted(member_ids.items())),
         conditions=parse_conditions(reader.values("conditions")),
     )

@@ -855,6 +855,78 @@ spec:
                       x-kubernetes-validations:
                         - rule: duration(self) >= duration('5m')
                           message: repair.lostNodeTimeout must be at least 5m
+                upgrade:
+                  type: object
+                  description: What the operator does when the members' image changes.
+                  properties:
+                    forceVersion:
+                      type: string
+                      maxLength: 128
+                      pattern: '^([A-Za-z0-9_][A-Za-z0-9_.-]*|sha256:[0-9a-f]{64})$'
+                      description: >-
+                        A tag, or the digest of an image without a tag. The operator changes to this version
+                        without its checks, and doesn't go back if it fails. By default, it checks every version.
+                    snapshotTarget:
+                      type: object
+                      description: >-
+                        Where to store a snapshot before the first pod is upgraded, like the target of a KVSnapshot.
+                        By default, no snapshot is taken.
+                      x-kubernetes-validations:
+                        - rule: has(self.pvc) != has(self.s3)
+                          message: exactly one of snapshotTarget.pvc and snapshotTarget.s3 must be set
+                      properties:
+                        pvc:
+                          type: object
+                          required: [claimName]
+                          description: A volume.
+                          properties:
+                            claimName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: Name of the PersistentVolumeClaim. It must exist.
+                            path:
+                              type: string
+                              maxLength: 256
+                              pattern: '^[A-Za-z0-9_.][A-Za-z0-9_./-]*$'
+                              description: Folder on the volume. The default is the top folder.
+                              x-kubernetes-validations:
+                                - rule: self.split('/').all(part, part != '..')
+                                  message: path must not contain '..'
+                        s3:
+                          type: object
+                          required: [bucket]
+                          description: A bucket in S3 or a compatible store.
+                          properties:
+                            bucket: {type: string, minLength: 1, maxLength: 255, description: Name of the bucket.}
+                            prefix:
+                              type: string
+                              maxLength: 512
+                              description: >-
+                                Text to put in front of the object's key, with a slash in between. The default is nothing.
+                            endpoint:
+                              type: string
+                              maxLength: 512
+                              pattern: '^https?://.+$'
+                              description: URL of the store. The default is Amazon S3.
+                            region:
+                              type: string
+                              maxLength: 64
+                              description: Region of the bucket. The default is us-east-1.
+                            credentialsSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without it,
+                                the pod needs an AWS role.
+                            addressingStyle:
+                              type: string
+                              enum: [Auto, Path, Virtual]
+                              default: Auto
+                              description: >-
+                                Whether the bucket's name is in the URL's path or in its host name (Virtual). With Auto,
+                                the default, the client chooses. Many S3-compatible stores need Path.
                 hibernated:
                   type: boolean
                   description: >-
@@ -902,6 +974,19 @@ spec:
                   properties:
                     node: {type: string, description: Image of the members.}
                     agent: {type: string, description: Image that restores snapshots.}
+                upgrade:
+                  type: object
+                  description: The change of the members' image. It is missing once all members serve with the new one.
+                  properties:
+                    fromImage: {type: string, description: The image that the members had before.}
+                    toImage: {type: string, description: The image that the spec asks for.}
+                    phase:
+                      type: string
+                      enum: [Checking, Snapshotting, RollingOut, Refused, RolledBack]
+                      description: How far the change is. New pods get the new image only during RollingOut.
+                    attempt: {type: string, description: Value of the annotation kvcluster.dev/retry-upgrade.}
+                    snapshot: {type: string, description: Name of the KVSnapshot from before the change.}
+                    message: {type: string, description: What went wrong.}
                 leader:
                   type: object
                   description: The member that leads.

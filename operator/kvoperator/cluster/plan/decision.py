@@ -13,6 +13,7 @@ from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, Operation, OperationType, Step, from_timestamp
+from kvoperator.model.upgrade import Upgrade
 
 __all__ = [
     "KEEP",
@@ -47,7 +48,7 @@ class _Keep(Enum):
 
 
 KEEP: Final = _Keep.KEEP
-"""Leaves the operation in the status unchanged."""
+"""Leaves the operation or the upgrade in the status unchanged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +64,8 @@ class Context:
     initial_state: str
     attempts: Attempts
     """What the serial lane has tried."""
+    upgrade: Upgrade | None = None
+    """Unless it is rolling out, ``spec`` has the old image."""
 
     def is_futile(self, action: Action) -> bool:
         """Whether the action was just refused, or had no effect. A rule that can do without it skips it."""
@@ -128,6 +131,7 @@ class Decision:
     message: str
     action: Action | None = None
     operation: Operation | _Keep | None = KEEP
+    upgrade: Upgrade | _Keep | None = KEEP
     cluster_id: ClusterId | None = None
     """Cluster ID to record in the status. Such a decision has no action."""
     requeue_after_s: float = REQUEUE_WAITING_S

@@ -12,6 +12,7 @@ from kvoperator.model.actions import (
     AddLearner,
     ApplyChild,
     ConsumeAnnotation,
+    CreateSnapshot,
     DeleteClaim,
     DeleteObject,
     DeletePod,
@@ -50,6 +51,8 @@ def _problem(context: Context, action: Action) -> str | None:
         case ScaleWorkload():
             if action.replicas >= action.before or _is_recovering(context):
                 return None
+            if action.replicas == 0 and context.spec.is_hibernated:
+                return None  # all members and volumes stay
             return foreign_member_problem(context) or next(
                 (
                     f"pod {context.pod_name(ordinal)} can't be stopped: member {hex_id(member.id)} runs in it"
@@ -68,7 +71,9 @@ def _problem(context: Context, action: Action) -> str | None:
             if action.kind == "StatefulSet" and not action.keeps_dependents:
                 return f"StatefulSet {action.name} can't be deleted: its pods would be deleted with it"
             return None
-        case ApplyChild() | PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation():
+        case (
+            ApplyChild() | PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation() | CreateSnapshot()
+        ):
             return None  # they remove no pod and no volume
         case AddLearner() | PromoteMember() | UpdateMember() | MoveLeader():
             return None  # they remove no member

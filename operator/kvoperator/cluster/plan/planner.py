@@ -14,6 +14,7 @@ from kvoperator.cluster.plan import (
     bootstrap,
     copies,
     evidence,
+    hibernation,
     marks,
     membership,
     origin,
@@ -23,6 +24,7 @@ from kvoperator.cluster.plan import (
     repair,
     rollout,
     storage,
+    upgrade,
 )
 from kvoperator.cluster.plan.changes import Attempts, Change, Proposal
 from kvoperator.cluster.plan.decision import (
@@ -112,6 +114,7 @@ _GATES: Final[tuple[_Rule, ...]] = (
 
 # The serial lane. The order matters.
 _RULES: Final[tuple[_Rule, ...]] = (
+    hibernation.hibernate,
     # These rules need no quorum. Some of them may restore it.
     apply_workload,
     pods.delete_ended_pods,
@@ -124,6 +127,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     recovery.take_recover_request,
     recovery.delete_pods_of_other_steps,
     recovery.recover,
+    upgrade.watch,
     # All rules below need the member list.
     _wait_for_members,
     # Volumes grow first, because a new member may need the space.
@@ -140,7 +144,9 @@ _RULES: Final[tuple[_Rule, ...]] = (
     membership.shrink,
     membership.grow,
     # Restart members only when the membership is as specified.
+    upgrade.prepare,
     rollout.roll_out,
+    upgrade.conclude,
     _mark_homes,
 )
 
@@ -175,6 +181,7 @@ def plan(
         is_brief = isinstance(decision.action, BriefAction)
     else:
         is_brief = bool(changes) and decision.cluster_id is None and operation == before.operation
+        is_brief = is_brief and decision.upgrade is KEEP
     return Plan(
         action=decision.action,
         changes=changes,
@@ -232,8 +239,11 @@ def context_of(
     else:
         observed = recovery.without_finished_recovery(observed)
         observed = recovery.with_forgotten_recovery(observed, now_s, spec.progress_deadline_s)
+    observed = hibernation.with_new_deadlines(spec, observed, now_s)
     view = view_of(observed)
     images = observed.status.images or observed.default_images
+    current_upgrade = upgrade.current_upgrade(spec, observed, images)
+    spec = upgrade.spec_during(current_upgrade, spec)
     state = bootstrap.initial_state(observed)
     restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
     source, sha256 = _restore_source(spec, observed)
@@ -273,6 +283,7 @@ def context_of(
         wanted_workload=stateful_set(inputs),
         initial_state=state,
         attempts=attempts or Attempts(),
+        upgrade=current_upgrade,
     )
 
 

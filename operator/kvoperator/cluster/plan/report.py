@@ -7,11 +7,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from kvoperator.cluster.plan.bootstrap import last_known_members
-from kvoperator.cluster.plan.decision import START_S, Context, Decision
+from kvoperator.cluster.plan.decision import KEEP, START_S, Context, Decision
+from kvoperator.cluster.plan.hibernation import with_hibernation
 from kvoperator.cluster.plan.network import network_hint, peer_port_problem, policies_respected
 from kvoperator.cluster.plan.quorum import quorum_of
 from kvoperator.cluster.plan.recovery import recovery_hint
 from kvoperator.cluster.plan.repair import faults
+from kvoperator.cluster.plan.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.view import Health
 from kvoperator.manifests.images import version_of
 from kvoperator.model import names
@@ -46,6 +48,7 @@ _BLOCKED = frozenset(
         Reason.DEADLINE_EXCEEDED,
     }
 )
+_STANDING = frozenset({Reason.UNREACHABLE, Reason.UPGRADE_REFUSED, Reason.UPGRADE_ROLLED_BACK})
 _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Reason.VOLUMES_MISSING})
 
 
@@ -56,6 +59,7 @@ def report(
     cluster_id = observed.status.cluster_id
     if decision.cluster_id is not None:
         cluster_id = decision.cluster_id
+    upgrade = context.upgrade if decision.upgrade is KEEP else decision.upgrade
     is_late = operation is not None and context.now_s >= operation.deadline_s
     conditions = (
         _spec_valid(observed),
@@ -67,6 +71,7 @@ def report(
         _peers_protected(context),
         policies_respected(context.spec, observed),
         _ready(context, decision, available, degraded),
+        *upgrade_conditions(context, upgrade),
         *of_lanes,
     )
     leader_ordinal = view.ordinal(view.leader_id)
@@ -76,7 +81,9 @@ def report(
         ready_replicas=sum(pod.is_ready and not pod.is_terminating for pod in observed.pods),
         selector=names.selector_text(observed.name),
         conditions=merge_conditions(
-            observed.status.conditions, conditions, now_text=to_timestamp(context.now_s)
+            observed.status.conditions,
+            with_hibernation(context, decision, conditions),
+            now_text=to_timestamp(context.now_s),
         ),
         members=_members(context),
         voters=len(view.membership.voters) if view.membership else None,
@@ -84,6 +91,7 @@ def report(
         cluster_id=cluster_id,
         version=_version(observed),
         images=context.images,
+        upgrade=upgrade,
         leader=None if leader_ordinal is None else (context.pod_name(leader_ordinal), view.term),
         operation=operation,
         operation_target=context.pod_name(operation.ordinal) if operation is not None else "",
@@ -139,6 +147,7 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         cluster_id=status.cluster_id,
         version=_version(observed),
         images=status.images,
+        upgrade=status.upgrade,
         operation=operation,
         operation_target=names.pod_name(observed.name, operation.ordinal) if operation is not None else "",
     )
@@ -302,7 +311,7 @@ def _progressing(
             f"{decision.message}",
             generation=generation,
         )
-    is_moving = decision.reason not in _BLOCKED and decision.reason != Reason.UNREACHABLE
+    is_moving = decision.reason not in _BLOCKED and decision.reason not in _STANDING
     return condition(
         ConditionType.PROGRESSING, is_moving, decision.reason, decision.message, generation=generation
     )

@@ -28,7 +28,7 @@ from kvoperator.clients.kube import (
     ResourceType,
 )
 from kvoperator.model import names
-from kvtest.operator.world import NAME, NAMESPACE, InvariantError, Member, World
+from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
 __all__ = ["ACTS", "Administrator", "recover", "spend_day"]
 
@@ -195,6 +195,18 @@ class Administrator:
         )
         return f"sets storage.size to {size}"
 
+    def _change_version(self) -> str:
+        version = self.random.choice(["1", "2", "0.2.0", CRASHING_VERSION])
+        self.world.change_spec({"version": version})
+        return f"sets version to {version}"
+
+    def _hibernate_or_wake(self) -> str:
+        is_asleep = self.world.is_hibernated()
+        if not is_asleep and self.random.random() < 0.5:
+            return ""
+        self.world.change_spec({"hibernated": not is_asleep})
+        return "wakes the cluster" if is_asleep else "hibernates the cluster"
+
     def _restore_status(self) -> str:
         """Restore an older status or none, as a backup tool might."""
         live = self._cluster()
@@ -327,6 +339,8 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "delete a claim": Administrator._delete_claim,
     "edit a Service": Administrator._edit_service,
     "resize the volumes": Administrator._resize,
+    "change the version": Administrator._change_version,
+    "hibernate or wake": Administrator._hibernate_or_wake,
     "restore an old status": Administrator._restore_status,
     "recreate the KVCluster": Administrator._recreate_cluster,
     "update a member": Administrator._update_member,
@@ -379,6 +393,10 @@ async def recover(administrator: Administrator) -> None:
     committed, identity = (world.cluster.committed, world.cluster.id) if world.cluster else (0, 0)
     world.say("administrator: makes no more changes")
     world.forbidden.clear()
+    if world.is_hibernated():
+        world.change_spec({"hibernated": False})
+    if administrator._cluster()["spec"].get("version") == CRASHING_VERSION:
+        world.change_spec({"version": "2"})
     for passes in _PATIENCE:
         try:
             await world.settle(passes)

@@ -37,6 +37,7 @@ from kvoperator.model import names
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.copies import become_copy
 from kvtest.operator.world import (
+    CRASHING_VERSION,
     NAME,
     NAMESPACE,
     AlwaysLeading,
@@ -469,6 +470,40 @@ def _finish(world: FailpointWorld, job: Manifest) -> None:
     world.kube.update(JOBS, job, lambda one: one.update(status=complete))
 
 
+async def _upgrade_after_snapshot(world: FailpointWorld) -> None:
+    """Complete each KVSnapshot. There must be exactly one."""
+    for _ in range(MAX_PASSES):
+        await world.turn()
+        snapshots = list(world.kube.all(SNAPSHOTS, NAMESPACE))
+        for snapshot in snapshots:
+            world.kube.update(SNAPSHOTS, snapshot, lambda one: one.update(status={"phase": "Succeeded"}))
+        if world.is_settled():
+            break
+    _require(world.is_settled() and len(snapshots) == 1, f"{len(snapshots)} snapshots: {world.describe()}")
+
+
+async def _until_reason(world: FailpointWorld, reason: str) -> None:
+    for _ in range(MAX_PASSES):
+        await world.turn()
+        world.now_s += 4
+        if world.condition("Ready").get("reason") == reason and "operation" not in world.status():
+            return
+    raise InvariantError(f"not {reason} after {MAX_PASSES} passes: {world.describe()}")
+
+
+async def _go_back(world: FailpointWorld) -> None:
+    await _until_reason(world, "UpgradeRolledBack")
+    world.change_spec({"version": "1"})
+    await world.until_settled()
+
+
+async def _sleep_and_wake(world: FailpointWorld) -> None:
+    await _until_reason(world, "Hibernated")
+    _require(not world.processes, "members run in a hibernated cluster")
+    world.change_spec({"hibernated": False})
+    await world.until_settled()
+
+
 def _delete(world: FailpointWorld) -> None:
     live = world.kube.find(CLUSTERS, NAMESPACE, NAME)
     assert live is not None
@@ -530,6 +565,27 @@ OPERATIONS: Final = (
     ),
     Operation(
         name="grow the volumes", begin=_changed({"storage": {"size": "2Gi"}}), replicas=3, may_be_away=0
+    ),
+    Operation(
+        name="upgrade after a snapshot",
+        begin=_changed({"version": "2", "upgrade": {"snapshotTarget": {"pvc": {"claimName": "backups"}}}}),
+        replicas=3,
+        may_be_away=1,
+        run=_upgrade_after_snapshot,
+    ),
+    Operation(
+        name="upgrade that goes back",
+        begin=_changed({"version": CRASHING_VERSION}),
+        replicas=3,
+        may_be_away=1,
+        run=_go_back,
+    ),
+    Operation(
+        name="hibernate and wake",
+        begin=_changed({"hibernated": True}),
+        replicas=3,
+        may_be_away=3,
+        run=_sleep_and_wake,
     ),
     Operation(name="StatefulSet deleted", begin=_lose_workload, replicas=3, may_be_away=3),
     Operation(

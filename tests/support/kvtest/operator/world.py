@@ -58,6 +58,9 @@ OLDEST_IMAGE = "node:d518baa"
 """Its members can't read what the agent writes."""
 OLD_IMAGES = (OLDEST_IMAGE, "node:a700486")
 """Their members don't recognize a copy."""
+CRASHING_VERSION = "crashes"
+HANGING_VERSION = "hangs"
+"""Its members run, but never serve."""
 
 
 class InvariantError(AssertionError):
@@ -109,6 +112,7 @@ class Cluster:
     committed: int = 1
     leader: int | None = None
     term: int = 1
+    feature_level: int = 0
 
 
 class AlwaysLeading:
@@ -308,7 +312,7 @@ class World:
             if claim is not None and "deletionTimestamp" in claim["metadata"]:
                 self._check_volume(claim, "goes with its pod")
             process = self.processes.get(obj["metadata"]["uid"])
-            if process is not None and len(self.voters()) > 1:
+            if process is not None and len(self.voters()) > 1 and not self.is_hibernated():
                 member = self.cluster.members.get(process.member_id)
                 if member is not None and not member.is_learner:
                     self._require(
@@ -332,6 +336,10 @@ class World:
         live = self.kube.find(CLUSTERS, NAMESPACE, NAME)
         return live is None or "deletionTimestamp" in live["metadata"]
 
+    def is_hibernated(self) -> bool:
+        live = self.kube.find(CLUSTERS, NAMESPACE, NAME)
+        return live is not None and bool(live["spec"].get("hibernated"))
+
     def _check_volume(self, claim: Manifest, what: str) -> None:
         """Fail if the volume holds the data of a current member."""
         disk = self.disks.get(claim["metadata"]["uid"])
@@ -347,6 +355,7 @@ class World:
         if (
             workload is None
             or self.cluster is None
+            or (replicas == 0 and self.is_hibernated())
             or self.status().get("operation", {}).get("type") == "Recover"
         ):
             return
@@ -706,7 +715,11 @@ class World:
         if disk and disk.format_version > 3 and pod["spec"]["containers"][0]["image"] == OLDEST_IMAGE:
             self._show_exit(pod, 1, "format version 4 is not 3")
             return
-        code = self._start_member(pod, claim)
+        version = pod["spec"]["containers"][0]["image"].rpartition(":")[2]
+        if version == CRASHING_VERSION:
+            self._show_exit(pod, 1, "this image is broken")
+            return
+        code = _WAITS if version == HANGING_VERSION else self._start_member(pod, claim)
         if code in (None, _WAITS):
             self._show_running(pod)
         else:
@@ -987,6 +1000,9 @@ class FakeMembers:
                 ),
             )
         return MemberReport(membership=membership, statuses=statuses)
+
+    async def feature_level(self, endpoint: str) -> int | None:
+        return None if self._world.cluster is None else self._world.cluster.feature_level
 
     def _agree(self, endpoints: Sequence[str], what: str) -> Cluster:
         """Commit an entry for a change, or fail as without a quorum. Return the state to change."""
