@@ -1,0 +1,198 @@
+"""Changes of the members' image in the simulated Kubernetes."""
+
+from typing import Any
+
+import pytest
+from kvnode.apply.levels import FEATURE_LEVEL
+from kvoperator.clients.kube import PODS, SNAPSHOTS, STATEFUL_SETS
+from kvoperator.model.upgrade import ANNOTATION_RETRY, why_too_old
+from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, turns
+from kvtest.operator.world import CRASHING_VERSION, HANGING_VERSION, NAME, NAMESPACE, World
+
+TARGET = {"pvc": {"claimName": "backups"}}
+
+
+def versions(world: World) -> list[str]:
+    return [
+        pod["spec"]["containers"][0]["image"].partition(":")[2] for pod in world.kube.all(PODS, NAMESPACE)
+    ]
+
+
+async def until_reason(world: World, reason: str, *, serving: int = 0) -> str:
+    for _ in range(100):
+        await turns(world, 1, seconds=20)
+        assert len(world.healthy_ids()) >= serving
+        if world.condition("Ready")["reason"] == reason:
+            await turns(world, 8)
+            return str(world.condition("Ready")["message"])
+    raise AssertionError(world.describe())
+
+
+def end_snapshots(world: World, **status: Any) -> None:
+    for snapshot in list(world.kube.all(SNAPSHOTS, NAMESPACE)):
+        world.kube.update(SNAPSHOTS, snapshot, lambda one: one.setdefault("status", status))
+
+
+async def test_no_pod_gets_the_new_version_before_the_snapshot_is_complete() -> None:
+    world = await settled(upgrade={"snapshotTarget": TARGET})
+    world.change_spec({"version": "2"})
+    await turns(world, 5)
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, "demo-1"))
+    await turns(world, 8)
+    (snapshot,) = world.kube.all(SNAPSHOTS, NAMESPACE)
+    assert snapshot["spec"] == {"clusterRef": {"name": NAME}, "target": TARGET}
+    assert f"waits for KVSnapshot {snapshot['metadata']['name']}" in world.condition("Ready")["message"]
+    assert versions(world) == ["1"] * 3
+    end_snapshots(world, phase="Succeeded")
+    await world.settle()
+    assert versions(world) == ["2"] * 3
+    assert "upgrade" not in world.status()
+
+
+async def test_a_failed_snapshot_stops_the_upgrade_until_the_user_tries_again() -> None:
+    world = await settled(upgrade={"snapshotTarget": TARGET})
+    world.change_spec({"version": "2"})
+    await turns(world, 5)
+    end_snapshots(world, phase="Failed", message="the disk is full")
+    assert "the disk is full" in await until_reason(world, "UpgradeRefused")
+    assert versions(world) == ["1"] * 3
+    annotate(world, ANNOTATION_RETRY, "1")
+    await turns(world, 5)
+    end_snapshots(world, phase="Succeeded")
+    await world.settle()
+    assert versions(world) == ["2"] * 3
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.parametrize("version", [CRASHING_VERSION, HANGING_VERSION])
+async def test_a_bad_version_reaches_one_member_goes_back_and_is_not_tried_again(
+    version: str, replicas: int
+) -> None:
+    world = await settled(replicas)
+    members, pods = identities(world), pod_uids(world)
+    world.change_spec({"version": version})
+    message = await until_reason(world, "UpgradeRolledBack", serving=replicas - 1)
+    assert f"{ANNOTATION_RETRY}=1" in message
+    assert versions(world) == ["1"] * replicas
+    assert (len(world.healthy_ids()), identities(world)) == (replicas, members)
+    assert len(pods - pod_uids(world)) == 1
+
+    pods = pod_uids(world)
+    world.restart_operator()
+    await turns(world, 5, seconds=3600)
+    assert pod_uids(world) == pods
+    annotate(world, ANNOTATION_RETRY, "1")
+    await turns(world, 3)
+    assert f"{ANNOTATION_RETRY}=2" in await until_reason(world, "UpgradeRolledBack")
+    world.change_spec({"version": "1"})
+    await world.settle()
+
+
+async def test_members_that_were_upgraded_already_go_back_too() -> None:
+    world = await settled()
+    run_kubelet = world.run_kubelet
+
+    def third_one_crashes(pod: dict[str, Any]) -> None:
+        is_new = (
+            pod["spec"]["containers"][0]["image"] == "node:2" and "deletionTimestamp" not in pod["metadata"]
+        )
+        if is_new and versions(world) == ["2"] * 3 and pod["metadata"]["uid"] not in world.processes:
+            world._show_exit(pod, 1)
+        else:
+            run_kubelet(pod)
+
+    world.run_kubelet = third_one_crashes
+    world.change_spec({"version": "2"})
+    await until_reason(world, "UpgradeRolledBack", serving=2)
+    await turns(world, 20)
+    assert (versions(world), len(world.healthy_ids())) == (["1"] * 3, 3)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.parametrize("corrected", ["1", "2"])
+@pytest.mark.parametrize("version", [CRASHING_VERSION, HANGING_VERSION])
+async def test_a_correction_of_the_version_needs_no_pod_deleted_by_hand(
+    version: str, corrected: str, replicas: int
+) -> None:
+    world = await settled(replicas)
+    world.change_spec({"version": version})
+    await turns(world, 10)
+    assert version in versions(world)
+    world.change_spec({"version": corrected})
+    await world.settle()
+    assert versions(world) == [corrected] * replicas
+
+
+async def test_other_changes_go_on_after_a_rollback() -> None:
+    world = await settled()
+    world.change_spec({"version": CRASHING_VERSION})
+    await until_reason(world, "UpgradeRolledBack")
+    world.change_spec({"replicas": 5})
+    await turns(world, 40)
+    assert (versions(world), len(world.voters())) == (["1"] * 5, 5)
+
+
+async def test_an_upgrade_waits_for_an_unhealthy_member() -> None:
+    world = await settled()
+    pods = pod_uids(world)
+    lose_node(world, "demo-1")
+    world.change_spec({"version": "2"})
+    await turns(world, 10)
+    assert "waits until demo-1 is healthy" in world.condition("Progressing")["message"]
+    assert pod_uids(world) == pods
+
+
+@pytest.mark.parametrize("version", [CRASHING_VERSION, HANGING_VERSION])
+async def test_an_upgrade_can_mend_an_image_with_which_no_member_serves(version: str) -> None:
+    world = await settled(upgrade={"forceVersion": version}, version="1")
+    world.change_spec({"version": version})
+    await turns(world, 6)
+    for pod in list(world.kube.all(PODS, NAMESPACE)):
+        world.kube.mark_deleted(PODS, pod)
+    await turns(world, 6, seconds=300)
+    assert versions(world) == [version] * 3, "a forced version doesn't go back"
+    del world.status()["upgrade"]
+    forced = {"forceVersion": "2"} if version == HANGING_VERSION else {}
+    world.change_spec({"version": "2", "upgrade": {"snapshotTarget": TARGET, **forced}})
+    await world.settle()
+    assert versions(world) == ["2"] * 3
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "level", "is_allowed"),
+    [
+        ("0.2.0", "0.1.0", 0, True),
+        ("0.2.0", "0.1.0", 1, False),
+        ("main", "v0.1.9-rc1", 1, False),
+        ("0.10.0", "0.2.0", 1, True),
+        ("0.2.0", "a700486", 1, True),
+        ("0.9.0", "0.8.0", 99, False),
+        ("0.9.1", "0.9.0", 99, True),
+    ],
+)
+async def test_a_downgrade_needs_a_version_that_understands_the_feature_level(
+    old: str, new: str, level: int, is_allowed: bool
+) -> None:
+    world = await settled(1, version=old)
+    world.cluster.feature_level = level
+    world.change_spec({"version": new})
+    await turns(world, 12)
+    assert versions(world) == [new if is_allowed else old]
+    assert world.condition("Ready")["reason"] == ("AllGood" if is_allowed else "UpgradeRefused")
+
+
+def test_the_operator_knows_the_members_highest_feature_level() -> None:
+    assert not why_too_old("999.0.0", FEATURE_LEVEL)
+
+
+async def test_an_image_that_somebody_puts_into_the_stateful_set_is_no_upgrade() -> None:
+    world = await settled(upgrade={"snapshotTarget": TARGET})
+    workload = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)
+    world.kube.update(
+        STATEFUL_SETS,
+        workload,
+        lambda one: one["spec"]["template"]["spec"]["containers"][0].update(image="x:9"),
+    )
+    await turns(world, 5)
+    assert world.is_settled()
+    assert not list(world.kube.all(SNAPSHOTS, NAMESPACE))
