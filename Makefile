@@ -37,17 +37,24 @@ demo: $(VENV)/.members ## show kvcluster: start three members, write, watch, kil
 
 # More workers than cores: many tests wait for a timeout or a disk.
 JOBS ?= 6
+SOURCE_JOBS ?= 3
 MARKS ?= not nightly
 PYTEST := $(BIN)/python -m pytest -q --numprocesses $(JOBS) --dist worksteal
 
 check: lint ## run lint and the fast tests
 	$(PYTEST) -m 'not slow and not nightly'
 
-# Each file runs in one of the two passes; tests/conftest.py says in which.
-test: $(VENV)/.installed ## run lint and the tests that need no Kubernetes, without the long hunts; JOBS=6 at a time
+# Each file runs in one of the two passes; tests/conftest.py says in which. They run side by side, because tests of
+# the first mostly wait and tests of the second mostly compute.
+test: $(VENV)/.installed ## run lint and the tests that need no Kubernetes, without the long hunts; JOBS=6 and SOURCE_JOBS=3 at a time
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint compiled
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync pass-compiled pass-source
+
+pass-compiled:
 	KVTEST_FORM=compiled $(PYTEST) -m '$(MARKS)'
-	KVTEST_FORM=source $(PYTEST) -m '$(MARKS)'
+
+pass-source:
+	KVTEST_FORM=source $(PYTEST) --numprocesses $(SOURCE_JOBS) -m '$(MARKS)'
 
 smoke: $(VENV)/.installed ## run a few tests, to see that a new environment works
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/api/test_kv_service.py tests/cli/test_node.py
