@@ -22,6 +22,10 @@ Services or Jobs, because Kubernetes deletes them together with their owner.
 - apiGroups: [""]
   resources: [services, serviceaccounts]
   verbs: [get, list, watch, create, patch]
+# The default requests of members must not break them.
+- apiGroups: [""]
+  resources: [limitranges]
+  verbs: [list, watch]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch]

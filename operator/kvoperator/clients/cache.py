@@ -21,6 +21,7 @@ from kvoperator.clients.kube import (
     DISRUPTION_BUDGETS,
     EVENTS,
     JOBS,
+    LIMIT_RANGES,
     NETWORK_POLICIES,
     PODS,
     SECRETS,
@@ -57,6 +58,7 @@ _WATCHED: Final[Mapping[ResourceType, Labels]] = {
     CLAIMS: {},
     # All policies: those of other programs decide whether a cluster may have one.
     NETWORK_POLICIES: {},
+    LIMIT_RANGES: {},
     **dict.fromkeys(
         (PODS, STATEFUL_SETS, SERVICES, SERVICE_ACCOUNTS, DISRUPTION_BUDGETS, JOBS), OPERATED_LABELS
     ),

@@ -33,6 +33,7 @@ __all__ = [
     "EVENTS",
     "JOBS",
     "LEASES",
+    "LIMIT_RANGES",
     "NETWORK_POLICIES",
     "PODS",
     "SECRETS",
@@ -108,6 +109,7 @@ PODS: Final = ResourceType("v1", "pods", "Pod")
 CLAIMS: Final = ResourceType("v1", "persistentvolumeclaims", "PersistentVolumeClaim")
 SERVICES: Final = ResourceType("v1", "services", "Service")
 SERVICE_ACCOUNTS: Final = ResourceType("v1", "serviceaccounts", "ServiceAccount")
+LIMIT_RANGES: Final = ResourceType("v1", "limitranges", "LimitRange")
 SECRETS: Final = ResourceType("v1", "secrets", "Secret")
 # A namespace can have thousands of Events. The operator reads only warnings.
 EVENTS: Final = ResourceType("v1", "events", "Event", "type=Warning")

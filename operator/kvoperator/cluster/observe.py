@@ -25,6 +25,7 @@ from kvoperator.clients.kube import (
 )
 from kvoperator.clients.member import MemberReport
 from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workload_from
+from kvoperator.cluster.surroundings import limited_resources, own_account_name
 from kvoperator.errors import KubeRefusedError, OperatorError
 from kvoperator.model import names
 from kvoperator.model.age import has_new_defaults
@@ -64,6 +65,11 @@ async def observe_objects(
     )
     live = {kind: child for kind, child in zip(_CHILDREN, children, strict=True) if child is not None}
     stateful_set = live.get(ChildKind.STATEFUL_SET)
+    account_name = own_account_name(cluster, live.get(ChildKind.SERVICE_ACCOUNT), stateful_set)
+    if account_name != name:
+        live.pop(ChildKind.SERVICE_ACCOUNT, None)
+        if (account := await kube.get(SERVICE_ACCOUNTS, namespace, account_name)) is not None:
+            live[ChildKind.SERVICE_ACCOUNT] = account
     workload = workload_from(stateful_set, uid) if stateful_set is not None else None
     # Don't look for a million pods because somebody has scaled the StatefulSet by mistake.
     replicas = min(workload.replicas, _MAX_PODS) if workload is not None else 0
@@ -94,6 +100,7 @@ async def observe_objects(
         status=parse_previous_status(name, cluster.get("status") or {}),
         default_images=replace(default_images, node=node_image),
         children=live,
+        account_name=account_name,
         workload=workload,
         pod_labels=tuple(pod["metadata"].get("labels") or {} for pod in pods),
         pods=tuple(sorted((pod for pod in found_pods if pod), key=lambda pod: pod.ordinal)),
@@ -130,6 +137,7 @@ async def observe(
         statuses=report.statuses,
         member_problem=problem,
         policies=policies_for(observed.name, pods, await kube.list(NETWORK_POLICIES, observed.namespace)),
+        limited_resources=await limited_resources(kube, observed.namespace),
         snapshot_source=await _snapshot_source(kube, spec, observed),
         shares_authority=spec.tls is not None and await _shares_authority(kube, observed.namespace, spec.tls),
     )

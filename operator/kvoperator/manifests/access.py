@@ -6,13 +6,13 @@ from kvoperator.model import names
 __all__ = ["service_account"]
 
 
-def service_account(cluster: str, namespace: str, uid: str) -> Manifest:
+def service_account(cluster: str, namespace: str, uid: str, name: str = "") -> Manifest:
     return stamped(
         {
             "apiVersion": "v1",
             "kind": "ServiceAccount",
             "metadata": {
-                "name": cluster,
+                "name": name or cluster,
                 "namespace": namespace,
                 "labels": names.common_labels(cluster, "member"),
                 "ownerReferences": [owner_reference("KVCluster", cluster, uid)],

@@ -78,7 +78,8 @@ def drift(wanted: object, live: object, path: str = "") -> str | None:
 def _list_drift(wanted: list[Any], live: object, path: str) -> str | None:
     if not isinstance(live, list):
         return path
-    if all(isinstance(one, Mapping) and "name" in one for one in wanted):
+    # A volume can be mounted twice, so names don't always tell entries apart.
+    if len({one["name"] for one in wanted if isinstance(one, Mapping) and "name" in one}) == len(wanted):
         by_name = {one.get("name"): one for one in live if isinstance(one, Mapping)}
         for one in wanted:
             found = drift(one, by_name.get(one["name"]), f"{path}[{one['name']}]")

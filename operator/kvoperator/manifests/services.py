@@ -3,6 +3,7 @@
 from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
 from kvoperator.model import names
 from kvoperator.model.observed import Role
+from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["client_service", "headless_service"]
 
@@ -28,15 +29,23 @@ def headless_service(cluster: str, namespace: str, uid: str) -> Manifest:
     )
 
 
-def client_service(cluster: str, namespace: str, uid: str) -> Manifest:
-    """Selects the voters. Learners don't serve clients."""
+def client_service(cluster: str, namespace: str, uid: str, spec: ClusterSpec | None = None) -> Manifest:
+    """Selects the voters. Learners don't serve clients. Kubernetes chooses and keeps the node port."""
+    spec = spec or ClusterSpec()
+    reach: Manifest = {"type": spec.service.type}
+    if spec.service.source_ranges:
+        reach["loadBalancerSourceRanges"] = list(spec.service.source_ranges)
+    if spec.service.type != "ClusterIP" and spec.allow_list is not None:
+        # Otherwise the NetworkPolicy would see a node's address in place of the client's.
+        reach["externalTrafficPolicy"] = "Local"
     return _service(
         cluster,
         namespace,
         uid,
         name=cluster,
+        annotations=dict(spec.service.annotations),
         spec={
-            "type": "ClusterIP",
+            **reach,
             "selector": {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value},
             "ports": [_port("client", names.CLIENT_PORT)],
         },
@@ -47,7 +56,9 @@ def _port(name: str, port: int) -> Manifest:
     return {"name": name, "port": port, "targetPort": name, "protocol": "TCP"}
 
 
-def _service(cluster: str, namespace: str, uid: str, *, name: str, spec: Manifest) -> Manifest:
+def _service(
+    cluster: str, namespace: str, uid: str, *, name: str, spec: Manifest, annotations: Manifest | None = None
+) -> Manifest:
     return stamped(
         {
             "apiVersion": "v1",
@@ -56,6 +67,7 @@ def _service(cluster: str, namespace: str, uid: str, *, name: str, spec: Manifes
                 "name": name,
                 "namespace": namespace,
                 "labels": names.common_labels(cluster, "member"),
+                "annotations": annotations or {},
                 "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
             },
             "spec": {"ipFamilyPolicy": "PreferDualStack", **spec},

@@ -14,6 +14,7 @@ cluster.
 from dataclasses import dataclass
 from typing import Final
 
+from kvoperator.manifests.additions import hashed_additions, with_additions
 from kvoperator.manifests.agent import AgentStorage, agent_container
 from kvoperator.manifests.images import node_image
 from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
@@ -62,6 +63,8 @@ class WorkloadInputs:
     storage_class: str | None
     ip_families: tuple[str, ...] = ("IPv4",)
     """Families of the pods' addresses: IPv4, IPv6 or both."""
+    account_name: str = ""
+    limited_resources: frozenset[str] = frozenset()
     restarted_at: str = ""
     forced_member: str = ""
     """During a recovery: the member that continues alone. No other member may start."""
@@ -128,6 +131,7 @@ def spec_hash(spec: ClusterSpec, images: Images, restarted_at: str) -> str:
                 *([spec.tls.peer_host_name] if spec.tls.peer_host_name else []),
             ],
             "restartedAt": restarted_at,
+            **hashed_additions(spec),
         }
     )
 
@@ -176,7 +180,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
                 "selector": {"matchLabels": names.selector_labels(cluster)},
                 "template": {
                     "metadata": {"labels": pod_labels, "annotations": pod_annotations},
-                    "spec": _pod_spec(inputs),
+                    "spec": with_additions(_pod_spec(inputs), cluster, spec, inputs.limited_resources),
                 },
                 "volumeClaimTemplates": [
                     {
@@ -202,7 +206,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
 def _pod_spec(inputs: WorkloadInputs) -> Manifest:
     spec = inputs.spec
     pod: Manifest = {
-        "serviceAccountName": inputs.cluster,
+        "serviceAccountName": inputs.account_name or inputs.cluster,
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "securityContext": pod_security(spec.pod),

@@ -256,6 +256,10 @@ class Observed:
     pod_labels: tuple[Mapping[str, str], ...] = ()
     """All labels of each pod, including those that other programs have added."""
     policies: tuple[NamespacePolicy, ...] = ()
+    limited_resources: frozenset[str] = frozenset()
+    """The resources on which a LimitRange of the namespace decides."""
+    account_name: str = ""
+    """The name of the operator's ServiceAccount for the members. Empty means the cluster's name."""
     operator_namespace: str = "kvcluster-system"
     claims: tuple[ObservedClaim, ...] = ()
     membership: Membership | None = None

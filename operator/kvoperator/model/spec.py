@@ -11,9 +11,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from kvoperator.model.history import QuotaCompaction, read_quota_compaction
 from kvoperator.model.network import AllowList, read_allow_list
+from kvoperator.model.pod_extras import PodExtras, read_pod_extras
 from kvoperator.model.quantity import duration_text, parse_quantity
 from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.service import ServiceSpec, read_service
 from kvoperator.model.tls import TlsSpec, read_tls
 from kvoperator.model.upgrade import UpgradeSpec, read_upgrade_spec
 from kvoperator.model.v1alpha1 import with_new_names
@@ -90,6 +93,7 @@ class MemberConfig:
     election_ms: int | None = None
     log_compaction_entries: int | None = None
     auto_compaction: AutoCompaction | None = None
+    quota_compaction: QuotaCompaction | None = None
     max_request_bytes: int | None = None
     log_level: str | None = None
 
@@ -107,6 +111,7 @@ class PodAdditions:
     priority_class_name: str | None = None
     security_context: Mapping[str, Json] | None = None
     """Takes the place of the operator's choice of user and groups."""
+    extras: PodExtras | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,6 +160,7 @@ class ClusterSpec:
     closes_peer_port: bool = True
     """Whether the operator may create a NetworkPolicy. It lets only members connect to the peer port."""
     allow_list: AllowList | None = None
+    service: ServiceSpec = field(default_factory=ServiceSpec)
     auth_secret: str | None = None
     """Secret with the username and password of a user that has the role root."""
     restore: RestoreSpec | None = None
@@ -204,6 +210,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         config=_config(reader.section("config"), storage),
         tls=read_tls(reader.section("tls"), cluster) if reader.has("tls") else None,
         closes_peer_port=reader.section("networkPolicy").boolean("enabled", True),
+        service=read_service(reader.section("service")),
         allow_list=read_allow_list(reader.section("networkPolicy")),
         auth_secret=reader.section("auth").text("secretName"),
         restore=_restore(reader.section("bootstrap")),
@@ -294,6 +301,7 @@ def _pod(reader: Reader) -> PodAdditions:
         topology_spread=spec.values("topologySpreadConstraints"),
         priority_class_name=spec.text("priorityClassName"),
         security_context=security,
+        extras=read_pod_extras(spec),
     )
 
 
@@ -319,6 +327,7 @@ def _config(reader: Reader, storage: Reader) -> MemberConfig:
         election_ms=election_ms,
         log_compaction_entries=reader.optional_integer("logCompactionEntries"),
         auto_compaction=_auto_compaction(reader.section("autoCompaction")),
+        quota_compaction=read_quota_compaction(reader),
         max_request_bytes=_bytes(reader, "maxRequestSize"),
         log_level=reader.text("logLevel"),
     )

@@ -203,7 +203,8 @@ spec:
                       maxProperties: 16
                       description: >-
                         What a node must have free to run a member, such as 500m of cpu and 1Gi of memory. The default
-                        is nothing.
+                        is 100m and 256Mi, unless limits or a LimitRange name the resource. Clusters that version 0.1.0
+                        created request nothing by default.
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
@@ -252,7 +253,95 @@ spec:
                     spec:
                       type: object
                       description: Some fields of a PodSpec. They have the same meaning as in a Pod.
+                      x-kubernetes-validations:
+                        - rule: >-
+                            !has(self.volumeMounts)
+                            || self.volumeMounts.all(m, has(self.volumes) && self.volumes.exists(v, v.name == m.name))
+                          message: each entry of podTemplate.spec.volumeMounts must name an entry of podTemplate.spec.volumes
                       properties:
+                        serviceAccountName:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
+                          description: >-
+                            An existing ServiceAccount for the pods. By default, they have one without rights or a token.
+                        env:
+                          type: array
+                          maxItems: 64
+                          description: >-
+                            Variables to add to the member's container. Flags that the operator passes override them.
+                          x-kubernetes-list-type: map
+                          x-kubernetes-list-map-keys: [name]
+                          items:
+                            type: object
+                            required: [name]
+                            x-kubernetes-validations:
+                              - rule: '!has(self.value) || !has(self.valueFrom)'
+                                message: an entry of podTemplate.spec.env takes value or valueFrom, not both
+                            properties:
+                              name:
+                                type: string
+                                maxLength: 253
+                                pattern: '^[-._a-zA-Z][-._a-zA-Z0-9]*$'
+                                description: Name of the variable.
+                                x-kubernetes-validations:
+                                  - rule: >-
+                                      !(self in ['POD_NAME', 'POD_NAMESPACE', 'INITIAL_CLUSTER', 'INITIAL_CLUSTER_STATE',
+                                      'KVNODE_TERMINATION_LOG', 'ETCD_CONFIG_FILE', 'ETCD_PEER_DOMAIN',
+                                      'ETCD_QUOTA_BACKEND_BYTES']) && !self.startsWith('ETCD_FORCE_NEW_CLUSTER')
+                                    message: this variable is reserved for the operator
+                              value: {type: string, maxLength: 32768, description: Its value.}
+                              valueFrom:
+                                type: object
+                                description: Where its value comes from, such as a secretKeyRef.
+                                x-kubernetes-preserve-unknown-fields: true
+                        volumes:
+                          type: array
+                          maxItems: 16
+                          description: Volumes to add to the pods. There are none by default.
+                          x-kubernetes-list-type: map
+                          x-kubernetes-list-map-keys: [name]
+                          items:
+                            type: object
+                            required: [name]
+                            maxProperties: 2
+                            x-kubernetes-preserve-unknown-fields: true
+                            properties:
+                              name:
+                                type: string
+                                maxLength: 63
+                                pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
+                                description: Name of the volume. Beside it goes one source, such as secret or configMap.
+                                x-kubernetes-validations:
+                                  - rule: "!(self in ['data', 'tmp', 'backup']) && !self.endsWith('-tls')"
+                                    message: data, tmp, backup and names that end in -tls are reserved for the operator
+                        volumeMounts:
+                          type: array
+                          maxItems: 16
+                          description: Where the member's container mounts these volumes.
+                          x-kubernetes-list-type: map
+                          x-kubernetes-list-map-keys: [mountPath]
+                          items:
+                            type: object
+                            required: [name, mountPath]
+                            properties:
+                              name: {type: string, maxLength: 63, description: Name of an entry of volumes.}
+                              mountPath:
+                                type: string
+                                maxLength: 1024
+                                pattern: '^(/[^/:]+)+/?$'
+                                description: Absolute path in the container.
+                                x-kubernetes-validations:
+                                  - rule: "!self.matches('^/(var/lib/kvnode|etc/kvcluster|tmp)(/|$)')"
+                                    message: /var/lib/kvnode, /etc/kvcluster and /tmp are reserved for the operator
+                              subPath:
+                                type: string
+                                maxLength: 1024
+                                description: The part of the volume to mount. The default is all of it.
+                                x-kubernetes-validations:
+                                  - rule: "!self.matches('^/|(^|/)[.][.](/|$)')"
+                                    message: subPath must be a relative path without ..
+                              readOnly: {type: boolean, description: Whether it is read-only. The default is false.}
                         nodeSelector:
                           type: object
                           maxProperties: 32
@@ -298,8 +387,8 @@ spec:
                           type: array
                           maxItems: 8
                           description: >-
-                            How to spread members over zones or other groups of nodes, as in a Pod. There are no rules
-                            by default.
+                            How to spread members over zones or other groups of nodes, as in a Pod. By default, they
+                            prefer different zones, unless antiAffinity is None or version 0.1.0 created the cluster.
                           items: &spread-constraint
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
@@ -388,7 +477,8 @@ spec:
                   properties:
                     quota:
                       description: >-
-                        How much data the cluster can hold before it refuses writes, such as 4Gi. The default is 2Gi.
+                        How much data the cluster can hold before it refuses writes, such as 4Gi. The default is a third
+                        of the volume, and at most 8Gi; in clusters that version 0.1.0 created, it is 2Gi.
                         It must not exceed storage.size. Keep it under half of storage.size, because a member that falls
                         behind needs room for a snapshot.
                       maxLength: 32
@@ -458,6 +548,20 @@ spec:
                           minLength: 1
                           maxLength: 16
                           description: Deprecated. Use retentionSeconds or retentionRevisions.
+                    quotaCompaction:
+                      type: object
+                      description: >-
+                        Members compact the oldest revisions when the quota nears. This is on by default, except in
+                        clusters that version 0.1.0 created.
+                      properties:
+                        enabled:
+                          type: boolean
+                          description: If false, a long history fills the quota. In this section, the default is true.
+                        minRevisions:
+                          type: integer
+                          format: int64
+                          minimum: 0
+                          description: How many revisions members keep even if the quota is full. The default is 100.
                     maxRequestSize:
                       description: >-
                         Size of the largest request that members accept, from 1Ki to 128Mi. The default is 1.5Mi.
@@ -647,6 +751,58 @@ spec:
                       maxLength: 253
                       description: >-
                         Name of a Secret with the keys username and password, for a user that has the role root.
+                service:
+                  type: object
+                  description: The Service for clients, which has the cluster's name. By default, only pods can reach it.
+                  x-kubernetes-validations:
+                    - rule: "!has(self.loadBalancerSourceRanges) || (has(self.type) && self.type == 'LoadBalancer')"
+                      message: service.loadBalancerSourceRanges needs service.type LoadBalancer
+                  properties:
+                    type:
+                      type: string
+                      enum: [ClusterIP, NodePort, LoadBalancer]
+                      description: >-
+                        Type of the Service. The default is ClusterIP. Turn on TLS and authentication before you
+                        choose another one.
+                    annotations:
+                      type: object
+                      maxProperties: 32
+                      description: Annotations to add to the Service, such as the settings of a load balancer.
+                      additionalProperties: {type: string, maxLength: 4096}
+                      x-kubernetes-validations:
+                        - rule: self.all(k, !k.startsWith('kvcluster.dev/'))
+                          message: annotations under kvcluster.dev/ are reserved for the operator
+                        - rule: >-
+                            self.all(k, k.matches('^([a-zA-Z0-9.-]+/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                          message: service.annotations needs keys such as example.com/name
+                    extraNames:
+                      type: array
+                      maxItems: 32
+                      description: >-
+                        Host names and IP addresses by which clients reach the Service from outside. A managed
+                        certificate has them too. There are none by default.
+                      x-kubernetes-list-type: set
+                      items:
+                        type: string
+                        maxLength: 253
+                        x-kubernetes-validations:
+                          - rule: >-
+                              isIP(self)
+                              || self.matches('^([*][.])?([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?[.])*[a-z]([-a-z0-9]{0,61}[a-z0-9])?$')
+                            message: service.extraNames takes IP addresses and host names in lower case, without a port
+                    loadBalancerSourceRanges:
+                      type: array
+                      maxItems: 64
+                      description: >-
+                        The addresses that the load balancer lets in, such as 10.0.0.0/8. By default, it lets in all. If
+                        networkPolicy.allowedClients is set, these ranges are added to it.
+                      x-kubernetes-list-type: set
+                      items:
+                        type: string
+                        maxLength: 49
+                        x-kubernetes-validations:
+                          - rule: isCIDR(self) && cidr(self) == cidr(self).masked()
+                            message: service.loadBalancerSourceRanges takes ranges such as 10.0.0.0/8
                 networkPolicy:
                   type: object
                   default: {}

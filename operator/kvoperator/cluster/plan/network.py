@@ -6,6 +6,7 @@ cluster has a policy only while no other policy limits the connections to its me
 
 import json
 from collections.abc import Iterable
+from dataclasses import replace
 
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.network import allow_list_policy, marked, network_policy
@@ -59,7 +60,9 @@ def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]
 def wanted_policy(spec: ClusterSpec, observed: Observed) -> Manifest | None:
     owner = observed.name, observed.namespace, observed.uid
     if spec.allow_list is not None:
-        return marked(allow_list_policy(*owner, spec.allow_list, observed.operator_namespace))
+        outside = ({"ipBlock": {"cidr": one}} for one in spec.service.source_ranges)
+        allowed = replace(spec.allow_list, clients=(*spec.allow_list.clients, *outside))
+        return marked(allow_list_policy(*owner, allowed, observed.operator_namespace))
     if _keeps_open_policy(spec, observed):
         return network_policy(*owner)
     if not spec.closes_peer_port or any(one.limits_ingress for one in observed.policies):

@@ -37,6 +37,7 @@ from kvoperator.cluster.plan.decision import (
     Decision,
     wait,
 )
+from kvoperator.cluster.plan.defaults import with_defaults
 from kvoperator.cluster.plan.report import report
 from kvoperator.cluster.plan.view import view_of
 from kvoperator.cluster.plan.workload import apply_workload
@@ -228,7 +229,7 @@ def context_of(
     Raises:
         SpecError: the spec contradicts what exists.
     """
-    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
+    spec = with_defaults(spec, observed)
     workload = observed.workload
     if workload is not None and workload.has_tls not in (None, spec.has_tls):
         # The members' URLs begin with http or https, and the members know each other by them.
@@ -258,6 +259,8 @@ def context_of(
         claim_size=workload.claim_size if workload is not None else storage.size_of_new(spec, observed),
         storage_class=workload.storage_class if workload is not None else spec.storage_class,
         ip_families=_ip_families(observed),
+        account_name=observed.account_name,
+        limited_resources=observed.limited_resources,
         restarted_at=restarted_at,
         forced_member=recovery.forced_member(observed),
         recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,

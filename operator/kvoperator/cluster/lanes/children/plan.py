@@ -31,7 +31,7 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
 def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     observed = context.observed
     name, namespace, uid = observed.name, observed.namespace, observed.uid
-    yield ChildKind.SERVICE_ACCOUNT, service_account(name, namespace, uid)
+    yield ChildKind.SERVICE_ACCOUNT, service_account(name, namespace, uid, observed.account_name)
     yield ChildKind.HEADLESS_SERVICE, headless_service(name, namespace, uid)
     # While the number of voters is unknown, keep an existing budget: there may be more voters than the spec
     # now asks for.
@@ -41,7 +41,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     if (policy := wanted_policy(context.spec, observed)) is not None:
         yield ChildKind.NETWORK_POLICY, policy
     if _is_founded_for_good(observed):
-        yield ChildKind.CLIENT_SERVICE, client_service(name, namespace, uid)
+        yield ChildKind.CLIENT_SERVICE, client_service(name, namespace, uid, context.spec)
 
 
 def _is_founded_for_good(observed: Observed) -> bool:
