@@ -1,0 +1,233 @@
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: kvusers.kvcluster.dev
+  labels:
+    app.kubernetes.io/part-of: kvcluster
+  annotations: {} # The chart can add helm.sh/resource-policy.
+spec:
+  group: kvcluster.dev
+  scope: Namespaced
+  names:
+    kind: KVUser
+    listKind: KVUserList
+    plural: kvusers
+    singular: kvuser
+    shortNames: [kvu]
+    categories: [kv]
+  versions:
+    - name: v1beta1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - {name: Cluster, type: string, jsonPath: .spec.clusterRef.name}
+        - {name: Secret, type: string, jsonPath: .status.secretName}
+        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
+        - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
+        - {name: Message, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].message', priority: 1}
+        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+      schema:
+        openAPIV3Schema:
+          type: object
+          description: >-
+            A KVUser is a user of a KVCluster, with its permissions and a Secret that has all that an application
+            needs to connect. Deleting it removes the user and the Secret.
+          required: [spec]
+          x-kubernetes-validations:
+            - rule: size(self.metadata.name) <= 63
+              message: "metadata.name must be at most 63 characters: it is used in a label"
+            - rule: has(self.spec.username) || self.metadata.name != 'root'
+              message: "metadata.name can't be root unless spec.username is set: root belongs to the KVCluster"
+            - rule: >-
+                !has(self.spec.passwordSecretRef) || self.spec.passwordSecretRef.name !=
+                (has(self.spec.secret.name) ? self.spec.secret.name : self.metadata.name)
+              message: spec.passwordSecretRef.name must be another Secret than the one that the operator writes
+            - rule: >-
+                !has(self.spec.certificateSecretRef) || self.spec.certificateSecretRef.name !=
+                (has(self.spec.secret.name) ? self.spec.secret.name : self.metadata.name)
+              message: spec.certificateSecretRef.name must be another Secret than the one that the operator writes
+          properties:
+            apiVersion: {type: string}
+            kind: {type: string}
+            metadata: {type: object}
+            spec:
+              type: object
+              description: The user, and what it may do.
+              required: [clusterRef]
+              x-kubernetes-validations:
+                - rule: has(self.username) == has(oldSelf.username) && (!has(self.username) || self.username == oldSelf.username)
+                  message: "spec.username can't be changed: create another KVUser instead"
+                - rule: self.login == 'Password' || !has(self.passwordSecretRef)
+                  message: spec.passwordSecretRef can't be set if spec.login is Certificate
+              properties:
+                clusterRef:
+                  type: object
+                  required: [name]
+                  description: The KVCluster. It must be in the same namespace. You can't change this later.
+                  x-kubernetes-validations:
+                    - rule: self == oldSelf
+                      message: "spec.clusterRef can't be changed: create another KVUser instead"
+                    - rule: "!has(self.__namespace__)"
+                      message: "spec.clusterRef.namespace can't be set: a KVUser must be in its cluster's namespace"
+                  properties:
+                    name: {type: string, minLength: 1, maxLength: 40, description: Name of the KVCluster.}
+                    namespace:
+                      type: string
+                      maxLength: 63
+                      description: Always refused, so that it can't be dropped without notice.
+                username:
+                  type: string
+                  pattern: '^[A-Za-z0-9][A-Za-z0-9_.@-]*$'
+                  maxLength: 64
+                  description: The user's name in the cluster. The default is the KVUser's name. You can't change this later.
+                  x-kubernetes-validations:
+                    - rule: self != 'root'
+                      message: "spec.username can't be root: root belongs to the KVCluster"
+                permissions:
+                  type: array
+                  maxItems: 256
+                  description: The keys that the user may read or write. By default, there are none.
+                  items:
+                    type: object
+                    required: [access]
+                    description: One permission. Set prefix or key.
+                    x-kubernetes-validations:
+                      - rule: has(self.prefix) != has(self.key)
+                        message: exactly one of prefix and key must be set
+                    properties:
+                      prefix:
+                        type: string
+                        maxLength: 1024
+                        description: All keys that begin with this text. An empty text stands for all keys.
+                      key: {type: string, minLength: 1, maxLength: 1024, description: One key.}
+                      access: {type: string, enum: [Read, Write, ReadWrite], description: What the user may do.}
+                login:
+                  type: string
+                  enum: [Password, Certificate]
+                  default: Password
+                  description: >-
+                    With Certificate, the user has no password. With Password, the Secret has a client certificate too
+                    if the cluster requires one. You can't change this later.
+                  x-kubernetes-validations:
+                    - rule: self == oldSelf
+                      message: "spec.login can't be changed: create another KVUser instead"
+                passwordSecretRef:
+                  type: object
+                  required: [name]
+                  description: A Secret of yours that has the password. By default, the operator makes a password.
+                  properties:
+                    name: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
+                    key: {type: string, minLength: 1, maxLength: 253, default: password, description: The key in it.}
+                passwordGracePeriodSeconds:
+                  type: integer
+                  minimum: 0
+                  maximum: 86400
+                  default: 150
+                  description: >-
+                    How long the old password still works after a change, so that pods have time to see the new one.
+                    It doesn't apply if the operator has issued a client certificate, with which pods log in meanwhile.
+                certificateSecretRef:
+                  type: object
+                  required: [name]
+                  description: >-
+                    A Secret of yours with a client certificate (tls.crt and tls.key), which the operator copies. By
+                    default, the operator issues one if it has the clients' authority.
+                  properties:
+                    name: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
+                secret:
+                  type: object
+                  default: {}
+                  description: The Secret that the operator writes for the application.
+                  x-kubernetes-validations:
+                    - rule: has(self.name) == has(oldSelf.name) && (!has(self.name) || self.name == oldSelf.name)
+                      message: "spec.secret.name can't be changed: create another KVUser instead"
+                  properties:
+                    name:
+                      type: string
+                      maxLength: 253
+                      pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'
+                      description: Name of the Secret. The default is the KVUser's name. You can't change this later.
+                    mountPath:
+                      type: string
+                      maxLength: 512
+                      pattern: '^/'
+                      default: /etc/kvcluster/client
+                      description: Where pods mount the Secret. The keys ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY point there.
+                    keys:
+                      type: object
+                      default: {}
+                      description: The names of the Secret's keys.
+                      x-kubernetes-validations:
+                        - rule: >-
+                            [self.endpoints, self.username, self.password, self.authority, self.certificate, self.privateKey].all(key,
+                            !key.startsWith('ETCDCTL_') && [self.endpoints, self.username, self.password, self.authority,
+                            self.certificate, self.privateKey].exists_one(other, other == key))
+                          message: the names in spec.secret.keys must differ, and must not begin with ETCDCTL_
+                      properties:
+                        endpoints:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
+                          default: endpoints
+                          description: The cluster's URLs, separated by commas.
+                        username:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
+                          default: username
+                          description: The user's name.
+                        password:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
+                          default: password
+                          description: The password.
+                        authority:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
+                          default: ca.crt
+                          description: The authorities of the members' certificates.
+                        certificate:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
+                          default: tls.crt
+                          description: The client certificate.
+                        privateKey:
+                          type: string
+                          maxLength: 253
+                          pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
+                          default: tls.key
+                          description: The client certificate's key.
+            status:
+              type: object
+              description: What the operator has found and done.
+              properties:
+                observedGeneration: {type: integer, format: int64, description: The generation that the status describes.}
+                username: {type: string, description: The user's name in the cluster.}
+                secretName: {type: string, description: Name of the Secret with the credentials.}
+                secretUID: {type: string, description: The uid of that Secret.}
+                clusterID: {type: string, description: ID of the cluster in which the operator has created the user.}
+                lastPasswordReset:
+                  type: string
+                  format: date-time
+                  description: When the operator last reset a password that somebody had changed in the cluster.
+                conditions:
+                  type: array
+                  description: The condition Ready.
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status]
+                    description: One condition.
+                    properties:
+                      type: {type: string, description: Name of the condition.}
+                      status: {type: string, enum: ["True", "False", Unknown], description: Whether it holds.}
+                      reason: {type: string, description: The cause in one word.}
+                      message: {type: string, description: The cause in a sentence.}
+                      observedGeneration: {type: integer, format: int64, description: The generation that it describes.}
+                      lastTransitionTime: {type: string, format: date-time, description: When the status last changed.}

@@ -1,0 +1,113 @@
+"""Reads and changes the users and roles of a cluster."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final, Protocol, assert_never
+
+from kvclient import KvClientError
+from kvclient.aio import Client
+from kvclient.errors import AuthenticationFailedError
+from kvclient.keys import KeyRange
+from kvnode.pb import auth_pb2
+
+from kvoperator.errors import MemberError
+from kvoperator.model import auth
+
+__all__ = ["AccountsApi", "accounts_of"]
+
+_ACCESS: Final[dict[int, auth.Access]] = {
+    auth_pb2.Permission.READ: "read",
+    auth_pb2.Permission.WRITE: "write",
+    auth_pb2.Permission.READWRITE: "readwrite",
+}
+
+
+class AccountsApi(Protocol):
+    """Users and roles. Tests implement it with a fake cluster. Every method can raise a MemberError."""
+
+    async def status(self) -> auth.AuthStatus: ...
+
+    async def accepts(self, user: str, password: str) -> bool:
+        """Whether the user can log in with this password. Authentication must be on."""
+        ...
+
+    async def roles_of(self, user: str) -> frozenset[str] | None:
+        """None if there is no such user."""
+        ...
+
+    async def permissions_of(self, role: str) -> auth.Permissions | None:
+        """None if there is no such role."""
+        ...
+
+    async def change(self, change: auth.AuthChange) -> None: ...
+
+
+@asynccontextmanager
+async def accounts_of(client: Client) -> AsyncIterator[AccountsApi]:
+    """`AccountsApi` over gRPC. It logs in once, at the first call, and closes the client at the end."""
+    async with client:
+        try:
+            yield _Accounts(client)
+        except KvClientError as error:
+            raise MemberError(str(error)) from error
+
+
+class _Accounts:
+    def __init__(self, client: Client) -> None:
+        self._auth = client.auth
+
+    async def status(self) -> auth.AuthStatus:
+        answer = await self._auth.status()
+        return auth.AuthStatus(answer.enabled, answer.authRevision, answer.header.cluster_id)
+
+    async def accepts(self, user: str, password: str) -> bool:
+        try:
+            await self._auth.authenticate(user, password)
+        except KvClientError as error:
+            if isinstance(error, AuthenticationFailedError) or "no password user" in error.text:
+                return False
+            raise
+        return True
+
+    async def roles_of(self, user: str) -> frozenset[str] | None:
+        try:
+            return frozenset((await self._auth.user(user)).roles)
+        except KvClientError as error:
+            if error.text == "etcdserver: user name not found":
+                return None
+            raise
+
+    async def permissions_of(self, role: str) -> auth.Permissions | None:
+        try:
+            answer = await self._auth.role(role)
+        except KvClientError as error:
+            if error.text == "etcdserver: role name not found":
+                return None
+            raise
+        return {(one.key, one.range_end): _ACCESS[one.permType] for one in answer.perm}
+
+    async def change(self, change: auth.AuthChange) -> None:
+        calls = self._auth
+        match change:
+            case auth.AddUser(user, password):
+                await calls.add_user(user, password)
+            case auth.SetPassword(user, password):
+                await calls.change_password(user, password)
+            case auth.DeleteUser(user):
+                await calls.delete_user(user)
+            case auth.AddRole(role):
+                await calls.add_role(role)
+            case auth.DeleteRole(role):
+                await calls.delete_role(role)
+            case auth.GrantRole(user, role):
+                await calls.grant_role(user, role)
+            case auth.RevokeRole(user, role):
+                await calls.revoke_role(user, role)
+            case auth.GrantPermission(role, keys, access):
+                await calls.grant_permission(role, access, KeyRange(*keys))
+            case auth.RevokePermission(role, keys):
+                await calls.revoke_permission(role, KeyRange(*keys))
+            case auth.EnableAuth():
+                await calls.enable()
+            case _:
+                assert_never(change)

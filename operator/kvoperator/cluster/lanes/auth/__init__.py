@@ -1,0 +1,1 @@
+"""The lane of managed authentication: the user root, its password, and turning authentication on."""

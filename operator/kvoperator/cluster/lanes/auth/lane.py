@@ -1,0 +1,139 @@
+"""The entry of this lane in the table: it asks the members which password root has, and changes it."""
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from typing import Final
+
+from kvclient.tokens import Credentials
+
+from kvoperator.base.kind import Tools
+from kvoperator.base.passwords import new_password, write_secret
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import SECRETS, SNAPSHOTS
+from kvoperator.cluster.lanes.auth import plan
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import MemberError
+from kvoperator.manifests.credentials import content_of
+from kvoperator.model import auth, names
+from kvoperator.model.auth import ROOT
+
+__all__ = ["LANE"]
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[plan.AuthAction]:
+    spec, observed = context.spec, context.observed
+    if spec.root_secret is None or spec.auth_secret is None:
+        return Proposal()
+    # Not from the cache, which would show a new password minutes later.
+    secrets = plan.RootSecrets(
+        await tools.kube.get(SECRETS, observed.namespace, spec.root_secret),
+        await tools.kube.get(SECRETS, observed.namespace, spec.auth_secret),
+    )
+    if (proposal := plan.plan_secrets(context, secrets)) is not None:
+        return proposal
+    try:
+        logins = await _find_logins(context, tools, secrets)
+    except MemberError:
+        logins = None
+    return plan.plan_members(context, secrets, logins)
+
+
+def _endpoints(context: Context) -> list[str]:
+    """Ready pods, and those that have just answered as voters. Others may let a request wait."""
+    observed = context.observed
+    voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
+    ordinals = voters or [pod.ordinal for pod in observed.pods if pod.is_ready and not pod.is_terminating]
+    has_tls = context.spec.has_tls
+    return [names.client_url(observed.name, observed.namespace, one, has_tls=has_tls) for one in ordinals]
+
+
+async def _accounts(
+    context: Context, tools: Tools, password: str | None = None
+) -> AbstractAsyncContextManager[AccountsApi]:
+    """Act as root with this password, or else as whoever the operator's certificate names."""
+    members = await tools.connect(context.observed.namespace, replace(context.spec, auth_secret=None))
+    return members.accounts(_endpoints(context), None if password is None else Credentials(ROOT, password))
+
+
+async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets) -> plan.Logins | None:
+    observed = context.observed
+    has_answered = observed.membership is not None
+    is_foreign = context.view.foreign_cluster_id is not None
+    if is_foreign or not (has_answered or observed.member_problem) or not _endpoints(context):
+        return None
+    async with await _accounts(context, tools) as accounts:
+        status = await accounts.status()
+        if observed.status.cluster_id not in (None, status.cluster_id):
+            return None
+        if not status.is_enabled:
+            return plan.Logins(is_enabled=False)
+        if has_answered and secrets.wanted_password == secrets.applied_password and not secrets.next_password:
+            # This pass has logged in already, and each login costs a member a bcrypt hash.
+            return plan.Logins(is_enabled=True, password=secrets.applied_password)
+        known = [secrets.applied_password, secrets.next_password, secrets.wanted_password]
+        for password in dict.fromkeys([*known, *await _passwords_of_source(context, tools)]):
+            if password and await accounts.accepts(ROOT, password):
+                return plan.Logins(is_enabled=True, password=password)
+    return plan.Logins(is_enabled=True, has_root_certificate=await _has_root_certificate(context, tools))
+
+
+async def _passwords_of_source(context: Context, tools: Tools) -> list[str]:
+    """Restored data has the password of the cluster that the snapshot was taken from."""
+    restore, namespace = context.spec.restore, context.observed.namespace
+    if restore is None or restore.snapshot_name is None or context.observed.membership is not None:
+        return []
+    snapshot = await tools.cache.get(SNAPSHOTS, namespace, restore.snapshot_name)
+    source = snapshot and (snapshot["spec"].get("clusterRef") or {}).get("name")
+    if not source:
+        return []
+    found = [
+        await tools.kube.get(SECRETS, namespace, name)
+        for name in (auth.login_secret_name(source), auth.root_secret_name(source))
+    ]
+    return [content_of(secret).get("password", b"").decode(errors="replace") for secret in found]
+
+
+async def _has_root_certificate(context: Context, tools: Tools) -> bool:
+    try:
+        async with await _accounts(context, tools) as accounts:
+            return await accounts.roles_of(ROOT) is not None
+    except MemberError:
+        return False
+
+
+async def _act(action: plan.AuthAction, context: Context, tools: Tools) -> Sequence[Event]:
+    if isinstance(action, plan.WriteSecret):
+        await write_secret(tools, action.secret or plan.root_secret(context, new_password(), None))
+        return []
+    secrets, logins = action.secrets, action.logins
+    wanted, applied = secrets.wanted_password, secrets.applied
+    if logins.password != wanted:
+        if wanted != secrets.applied_password:
+            # If the operator dies during the change, it must know both passwords.
+            present = logins.password or secrets.applied_password
+            applied = await write_secret(tools, plan.login_secret(context, present, applied, wanted))
+        async with await _accounts(context, tools, logins.password) as accounts:
+            roles = await accounts.roles_of(ROOT)
+            await accounts.change((auth.AddUser if roles is None else auth.SetPassword)(ROOT, wanted))
+            if not logins.is_enabled:
+                if ROOT not in (roles or ()):
+                    await accounts.change(auth.GrantRole(ROOT, ROOT))
+                await accounts.change(auth.EnableAuth())
+    if (recorded := plan.login_secret(context, wanted, applied)) != applied:
+        await write_secret(tools, recorded)
+    name = context.spec.root_secret
+    if action.is_drift:
+        message = f"root had another password than Secret {name}; the operator has reset it"
+        return [Event(reason="PasswordReset", message=message, is_warning=True)]
+    if not logins.is_enabled:
+        return [Event(reason="AuthenticationEnabled", message=f"the password of root is in Secret {name}")]
+    return [Event(reason="PasswordChanged", message=f"root has the password in Secret {name}")]
+
+
+LANE: Final[Lane[plan.AuthAction]] = Lane(
+    propose_live=_propose, act=_act, conditions=tuple(plan.AuthCondition)
+)

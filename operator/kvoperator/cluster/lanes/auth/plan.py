@@ -1,0 +1,199 @@
+"""Managed authentication. Two Secrets hold root's password: as it should be, and as the cluster has it."""
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from kvoperator.cluster.plan.changes import Change, Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.manifests.credentials import content_of, secret_with
+from kvoperator.manifests.metadata import Manifest, owner_reference
+from kvoperator.model import names
+from kvoperator.model.auth import AUTH_CONDITION, ROOT, login_secret_name, password_problem
+from kvoperator.model.conditions import Condition, ConditionStatus, condition
+from kvoperator.model.spec import Retention
+
+__all__ = [
+    "AuthAction",
+    "AuthCondition",
+    "Logins",
+    "RootSecrets",
+    "SetUpRoot",
+    "WriteSecret",
+    "login_secret",
+    "plan_members",
+    "plan_secrets",
+    "root_secret",
+]
+
+
+class AuthCondition(StrEnum):
+    READY = AUTH_CONDITION
+
+
+class AuthReason(StrEnum):
+    ENABLED = "Enabled"
+    PENDING = "Pending"
+    SECRET_INVALID = "RootSecretInvalid"
+    NAME_TAKEN = "NameTaken"
+    PASSWORD_DRIFTED = "PasswordDrifted"
+
+
+@dataclass(frozen=True, slots=True)
+class RootSecrets:
+    wanted: Manifest | None
+    applied: Manifest | None
+
+    @property
+    def wanted_password(self) -> str:
+        return content_of(self.wanted).get("password", b"").decode(errors="replace")
+
+    @property
+    def applied_password(self) -> str:
+        return content_of(self.applied).get("password", b"").decode(errors="replace")
+
+    @property
+    def next_password(self) -> str:
+        """The password that an interrupted change may have set."""
+        return content_of(self.applied).get("next-password", b"").decode(errors="replace")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Logins:
+    """How the operator can act as root."""
+
+    is_enabled: bool
+    password: str | None = field(default=None, repr=False)
+    """The password that the members accept, if the operator knows it."""
+    has_root_certificate: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class WriteSecret:
+    secret: Manifest | None = field(repr=False)
+    """None stands for root's Secret with a new password."""
+
+
+@dataclass(frozen=True, slots=True)
+class SetUpRoot:
+    """Give root the wanted password, record that, and turn authentication on."""
+
+    secrets: RootSecrets = field(repr=False)
+    logins: Logins
+    is_drift: bool
+
+
+AuthAction = WriteSecret | SetUpRoot
+
+
+def root_secret(context: Context, password: str, live: Manifest | None) -> Manifest:
+    """It stays if the volumes stay: without the password, nobody could use their data."""
+    is_owned = context.spec.when_deleted is Retention.DELETE
+    metadata = _metadata(context, context.spec.root_secret or "", is_owned=is_owned)
+    content = {**content_of(live), "username": ROOT.encode(), "password": password.encode()}
+    return secret_with(content, metadata, live)
+
+
+def login_secret(context: Context, password: str, live: Manifest | None, next_password: str = "") -> Manifest:
+    content = {"username": ROOT, "password": password, "next-password": next_password}
+    metadata = _metadata(context, login_secret_name(context.observed.name), is_owned=True)
+    return secret_with({key: text.encode() for key, text in content.items() if text}, metadata, live)
+
+
+def _metadata(context: Context, name: str, *, is_owned: bool) -> Manifest:
+    observed = context.observed
+    return {
+        "name": name,
+        "namespace": observed.namespace,
+        "labels": names.common_labels(observed.name, "root"),
+        "ownerReferences": [owner_reference("KVCluster", observed.name, observed.uid)] if is_owned else [],
+    }
+
+
+def _is_own(context: Context, secret: Manifest) -> bool:
+    labels = secret["metadata"].get("labels") or {}
+    return names.common_labels(context.observed.name, "root").items() <= labels.items()
+
+
+def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction] | None:
+    """What the Secrets need; None if they are in order."""
+    name, login_name = context.spec.root_secret, login_secret_name(context.observed.name)
+    if secrets.applied is not None and not _is_own(context, secrets.applied):
+        message = f"the operator needs the name of Secret {login_name}, which it has not created"
+        return _problem(context, AuthReason.NAME_TAKEN, message)
+    if secrets.wanted is None:
+        known = secrets.applied_password
+        action = WriteSecret(root_secret(context, known, None) if known else None)
+        return _step(context, action, f"creating Secret {name}")
+    content = content_of(secrets.wanted)
+    if content.get("username", ROOT.encode()) != ROOT.encode():
+        return _problem(context, AuthReason.SECRET_INVALID, f"the username in Secret {name} must be root")
+    if problem := password_problem(content.get("password", b"")):
+        return _problem(context, AuthReason.SECRET_INVALID, f"the password in Secret {name} {problem}")
+    password = secrets.applied_password or secrets.wanted_password
+    pairs = [(login_secret(context, password, secrets.applied, secrets.next_password), secrets.applied)]
+    if _is_own(context, secrets.wanted):
+        pairs.append((root_secret(context, secrets.wanted_password, secrets.wanted), secrets.wanted))
+    for secret, live in pairs:
+        if live is None or _essence(secret) != _essence(live):
+            return _step(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
+    return None
+
+
+def _essence(secret: Manifest) -> object:
+    return secret.get("data"), [one["uid"] for one in secret["metadata"].get("ownerReferences") or ()]
+
+
+def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) -> Proposal[AuthAction]:
+    """What the members need. ``logins`` is None if they don't answer."""
+    name = context.spec.root_secret
+    if logins is None:
+        return Proposal(conditions=(_unchanged(context, "waiting for the members"),))
+    if not logins.is_enabled:
+        message = "turning authentication on"
+        return _step(
+            context,
+            SetUpRoot(secrets, logins, is_drift=False),
+            message,
+            _condition(context, False, AuthReason.PENDING, message),
+        )
+    if logins.password is None:
+        message = f"the members refuse the password of root in Secret {name}"
+        if logins.has_root_certificate:
+            drifted = _condition(context, False, AuthReason.PASSWORD_DRIFTED, message)
+            action = SetUpRoot(secrets, logins, is_drift=True)
+            return _step(context, action, "resetting the password of root", drifted)
+        message += (
+            ". Somebody has changed it in the cluster, or the data comes from another cluster. Put the "
+            "password that root has now into this Secret"
+        )
+        return _problem(context, AuthReason.PASSWORD_DRIFTED, message)
+    if not logins.password == secrets.wanted_password == secrets.applied_password or secrets.next_password:
+        return _step(context, SetUpRoot(secrets, logins, is_drift=False), "changing the password of root")
+    message = f"authentication is on; the password of root is in Secret {name}"
+    return Proposal(conditions=(_condition(context, True, AuthReason.ENABLED, message),))
+
+
+def _condition(
+    context: Context, status: ConditionStatus | bool, reason: AuthReason, message: str
+) -> Condition:
+    return condition(AuthCondition.READY, status, reason, message, generation=context.observed.generation)
+
+
+def _unchanged(context: Context, message: str) -> Condition:
+    before = (one for one in context.observed.status.conditions if one.type == AUTH_CONDITION)
+    lasting = (one for one in before if one.reason in (AuthReason.ENABLED, AuthReason.PASSWORD_DRIFTED))
+    return next(lasting, None) or _condition(context, False, AuthReason.PENDING, message)
+
+
+def _problem(context: Context, reason: AuthReason, message: str) -> Proposal[AuthAction]:
+    return Proposal(conditions=(_condition(context, False, reason, message),))
+
+
+def _step(
+    context: Context, action: AuthAction, description: str, shown: Condition | None = None
+) -> Proposal[AuthAction]:
+    # No second look: the lane reads the Secrets from the API server, and each write names their version.
+    change = Change(
+        action=action, subject=type(action).__name__, description=description, needs_second_look=False
+    )
+    return Proposal(changes=(change,), conditions=(shown or _unchanged(context, description),))

@@ -1,0 +1,80 @@
+"""The cluster of a KVUser: how the operator reaches it, and what an application needs to reach it."""
+
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
+
+from kvclient.tokens import Credentials
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.kube import CLUSTERS, SECRETS
+from kvoperator.manifests.credentials import content_of
+from kvoperator.model import names
+from kvoperator.model.reading import SpecError
+from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
+from kvoperator.model.status import parse_previous_status
+from kvoperator.user.plan import Account, Accounts
+from kvoperator.user.spec import Identity
+from kvoperator.user.status import BlockedError, UserReason
+
+__all__ = ["UserCluster", "find_cluster", "read_accounts"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserCluster:
+    name: str
+    namespace: str
+    spec: ClusterSpec
+    cluster_id: int
+    ordinals: tuple[int, ...]
+    """The voters that were ready at the last look."""
+
+    @property
+    def service_url(self) -> str:
+        return names.service_url(self.name, self.namespace, has_tls=self.spec.has_tls)
+
+    async def accounts(
+        self, tools: Tools, *, logs_in: bool = True
+    ) -> AbstractAsyncContextManager[AccountsApi]:
+        members = await tools.connect(self.namespace, replace(self.spec, auth_secret=None))
+        credentials = None
+        if logs_in and self.spec.auth_secret is not None:
+            content = content_of(await tools.kube.get(SECRETS, self.namespace, self.spec.auth_secret))
+            user, password = (
+                content.get(key, b"").decode(errors="replace") for key in ("username", "password")
+            )
+            credentials = Credentials(user, password)
+        has_tls = self.spec.has_tls
+        urls = [names.client_url(self.name, self.namespace, one, has_tls=has_tls) for one in self.ordinals]
+        return members.accounts(urls, credentials)
+
+
+async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
+    """The cluster of this name in the KVUser's own namespace. Raises BlockedError if it can't be asked."""
+    cluster = await tools.cache.get(CLUSTERS, namespace, name)
+    if cluster is None or "deletionTimestamp" in cluster["metadata"]:
+        raise BlockedError(UserReason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
+    try:
+        spec = parse_cluster_spec(cluster["spec"], name)
+    except SpecError as error:
+        raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name}: {error}") from error
+    status = cluster.get("status") or {}
+    cluster_id = parse_previous_status(name, status).cluster_id
+    ready = (one["name"] for one in status.get("members") or () if one.get("ready"))
+    ordinals = tuple(ordinal for pod in ready if (ordinal := names.ordinal_of(name, pod)) is not None)
+    if spec.is_paused or spec.is_hibernated:
+        state = "paused" if spec.is_paused else "hibernated"
+        raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} is {state}")
+    if cluster_id is None or not ordinals:
+        raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} has no ready member")
+    return UserCluster(name=name, namespace=namespace, spec=spec, cluster_id=cluster_id, ordinals=ordinals)
+
+
+async def read_accounts(accounts: AccountsApi, identity: Identity) -> Accounts:
+    """The role and the users, without trying a password."""
+    user, stand_in = [await accounts.roles_of(name) for name in (identity.user, identity.stand_in)]
+    return Accounts(
+        permissions=await accounts.permissions_of(identity.role),
+        user=None if user is None else Account(user),
+        stand_in=None if stand_in is None else Account(stand_in),
+    )

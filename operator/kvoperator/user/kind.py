@@ -1,0 +1,19 @@
+"""KVUser's entry in the table of kinds."""
+
+from typing import Final
+
+from kvoperator.base.kind import Kind
+from kvoperator.clients.kube import CLUSTERS, SERVICES
+from kvoperator.user.reconcile import UserReconciler
+from kvoperator.user.secret import LABEL_USER
+from kvoperator.user.status import USERS
+
+__all__ = ["KIND"]
+
+KIND: Final = Kind(
+    resource=USERS,
+    make_reconciler=UserReconciler,
+    label=LABEL_USER,
+    shared=(CLUSTERS, SERVICES),
+    spread_s=0.5,
+)

@@ -1,0 +1,85 @@
+"""The Secret of a KVUser: what an application needs to connect, and the operator's notes about it."""
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Final
+
+from kvoperator.manifests.credentials import content_of, secret_with
+from kvoperator.manifests.metadata import Manifest, owner_reference
+from kvoperator.model import names
+from kvoperator.user.spec import DEFAULT_KEYS, UserSpec
+
+__all__ = ["LABEL_USER", "Notes", "digest_of", "is_own", "notes_of", "user_secret", "values_of"]
+
+LABEL_USER: Final = f"{names.GROUP}/user"
+_ANNOTATION: Final = f"{names.GROUP}/notes"
+_FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "ETCDCTL_KEY": "privateKey"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Notes:
+    """They are in the Secret and not in the status, because more people may read the status."""
+
+    keys: Mapping[str, str] = field(default_factory=dict)
+    """The names of the keys, so that their values survive a renaming."""
+    applied: str = ""
+    """Digest of the password that the user was last given. It tells a drift from a new password."""
+    pending: str = ""
+    """Digest of the password that only the stand-in has so far."""
+    pending_until_s: int = 0
+
+
+def digest_of(user: Manifest, password: str | None) -> str:
+    if password is None:
+        return ""
+    salt = f"{user['metadata']['namespace']}/{user['metadata']['name']}"
+    return hashlib.pbkdf2_hmac("sha256", password.encode(), salt.encode(), 1000).hex()[:24]
+
+
+def notes_of(secret: Manifest | None) -> Notes:
+    try:
+        notes = Notes(**json.loads((secret or {})["metadata"]["annotations"][_ANNOTATION]))
+    except (KeyError, TypeError, ValueError):
+        return Notes()
+    return notes if isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int) else Notes()
+
+
+def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:
+    """The Secret's values, by the fields of `spec.secret.keys`."""
+    content, keys = content_of(secret), notes_of(secret).keys or spec.keys
+    return {name: content[key] for name, key in keys.items() if content.get(key)}
+
+
+def is_own(secret: Manifest, user: Manifest) -> bool:
+    """Whether the operator has made it for this KVUser. After a restore from a backup, the uids differ."""
+    metadata = secret["metadata"]
+    owners = [one for one in metadata.get("ownerReferences") or () if one.get("controller")]
+    if owners:
+        return (owners[0]["kind"], owners[0]["name"]) == ("KVUser", user["metadata"]["name"])
+    # `kubectl replace` drops all metadata except the uid.
+    is_known = metadata["uid"] == (user.get("status") or {}).get("secretUID")
+    return is_known or (metadata.get("labels") or {}).get(LABEL_USER) == user["metadata"]["name"]
+
+
+def user_secret(
+    user: Manifest, spec: UserSpec, values: Mapping[str, bytes], notes: Notes, live: Manifest | None
+) -> Manifest:
+    """The Secret with these values, and the same again as environment variables of etcdctl."""
+    content = {spec.keys[name]: values[name] for name in DEFAULT_KEYS if name in values}
+    content["ETCDCTL_ENDPOINTS"] = values["endpoints"]
+    if "password" in values:
+        content["ETCDCTL_USER"] = values["username"] + b":" + values["password"]
+    for variable, name in _FILES.items():
+        if name in values:
+            content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
+    own = user["metadata"]
+    metadata = {
+        "name": spec.secret_name,
+        "namespace": own["namespace"],
+        "labels": {LABEL_USER: own["name"], "app.kubernetes.io/managed-by": names.FIELD_MANAGER},
+        "annotations": {_ANNOTATION: json.dumps(asdict(notes), sort_keys=True)},
+        "ownerReferences": [owner_reference("KVUser", own["name"], own["uid"])],
+    }
+    return secret_with(content, metadata, live)

@@ -1,0 +1,122 @@
+"""`KVUser.spec`, parsed and checked. The rules in the CRD refuse the same errors when it is applied."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kvoperator.model.auth import ROOT, Access, Permissions
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = ["DEFAULT_KEYS", "Identity", "UserSpec", "identity_of", "parse_user_spec"]
+
+DEFAULT_KEYS: Final = {
+    "endpoints": "endpoints",
+    "username": "username",
+    "password": "password",
+    "authority": "ca.crt",
+    "certificate": "tls.crt",
+    "privateKey": "tls.key",
+}
+_ACCESS: Final[dict[str, Access]] = {"Read": "read", "Write": "write", "ReadWrite": "readwrite"}
+_USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
+"""At most 64 characters, the limit of a certificate's common name."""
+_DEFAULT_GRACE_S: Final = 150
+"""The kubelet updates a mounted Secret within 90 s, or two minutes if it doesn't watch Secrets."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Identity:
+    """The names in the cluster. They never change."""
+
+    cluster: str
+    user: str
+    role: str
+    """It also marks the user as the operator's, who creates it only while the user's name is free."""
+
+    @property
+    def stand_in(self) -> str:
+        """A second user with the same role, which has a new password before the first one gets it."""
+        return f"{self.user}+next"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserSpec:
+    identity: Identity
+    permissions: Permissions
+    has_password: bool
+    password_source: tuple[str, str] | None
+    """A Secret and its key."""
+    certificate_source: str | None
+    grace_s: int
+    secret_name: str
+    keys: Mapping[str, str]
+    mount_path: str
+
+
+def identity_of(name: str, spec: Mapping[str, object]) -> Identity:
+    reader = Reader(spec, "spec")
+    user = reader.text("username") or name
+    if user == ROOT or not _USERNAME.fullmatch(user):
+        bound = "a name other than root, of at most 64 letters, digits and the characters _.@-"
+        raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, bound)
+    reference = reader.section("clusterRef")
+    cluster = reference.required_text("name")
+    reference.refuse_others()
+    return Identity(cluster=cluster, user=user, role=f"kvuser:{name}" + ("" if user == name else f":{user}"))
+
+
+def parse_user_spec(name: str, spec: Mapping[str, object]) -> UserSpec:
+    """Raises SpecError, which names the field."""
+    reader = Reader(spec, "spec")
+    secret, source = reader.section("secret"), reader.section("passwordSecretRef")
+    found = UserSpec(
+        identity=identity_of(name, spec),
+        permissions=_permissions(reader),
+        has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
+        password_source=(
+            (source.required_text("name"), source.text("key") or "password")
+            if reader.has("passwordSecretRef")
+            else None
+        ),
+        certificate_source=reader.section("certificateSecretRef").text("name"),
+        grace_s=reader.integer("passwordGracePeriodSeconds", _DEFAULT_GRACE_S),
+        secret_name=secret.text("name") or name,
+        keys=_keys(secret.section("keys")),
+        mount_path=(secret.text("mountPath") or "/etc/kvcluster/client").rstrip("/"),
+    )
+    if found.password_source is not None and not found.has_password:
+        raise SpecError("spec.passwordSecretRef", None, "removed, because spec.login is Certificate")
+    sources = {"passwordSecretRef": source.text("name"), "certificateSecretRef": found.certificate_source}
+    for field, other in sources.items():
+        if other == found.secret_name:
+            raise SpecError(
+                f"spec.{field}.name", other, "another Secret than the one that the operator writes"
+            )
+    return found
+
+
+def _keys(reader: Reader) -> dict[str, str]:
+    keys = {field: reader.text(field) or default for field, default in DEFAULT_KEYS.items()}
+    reader.refuse_others()
+    for field, key in keys.items():
+        if reader.has(field) and (list(keys.values()).count(key) > 1 or key.startswith("ETCDCTL_")):
+            raise SpecError(reader.path(field), key, "unlike the other keys, and not begin with ETCDCTL_")
+    return keys
+
+
+def _permissions(reader: Reader) -> Permissions:
+    found: dict[tuple[bytes, bytes], Access] = {}
+    for one in reader.sections("permissions"):
+        if one.has("prefix") == bool(one.text("key")):
+            raise SpecError(one.path(""), None, "set to exactly one of prefix and key")
+        if one.has("prefix"):
+            start = (one.text("prefix") or "").encode()
+            # UTF-8 never has the byte 0xff, so the last byte can be raised.
+            keys = (start, start[:-1] + bytes([start[-1] + 1])) if start else (b"\0", b"\0")
+        else:
+            keys = (one.required_text("key").encode(), b"")
+        access = _ACCESS[one.choice("access", _ACCESS, "")]
+        # A role has one access for each range, so two entries for the same range add up.
+        found[keys] = access if found.get(keys, access) == access else "readwrite"
+    return found

@@ -1,0 +1,67 @@
+"""The status of a KVUser."""
+
+from enum import StrEnum
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.base.patch import merge_patch
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import Manifest, ResourceType
+from kvoperator.model.conditions import ConditionType, condition, merge_conditions, parse_conditions
+from kvoperator.model.names import API_VERSION
+from kvoperator.model.status import to_timestamp
+
+__all__ = ["USERS", "BlockedError", "UserReason", "write_status"]
+
+USERS: Final = ResourceType(API_VERSION, "kvusers", "KVUser")
+
+
+class UserReason(StrEnum):
+    READY = "AllGood"
+    ROTATING = "RotatingPassword"
+    PASSWORD_RESET = "PasswordDriftCorrected"
+    SPEC_INVALID = "SpecInvalid"
+    CLUSTER_MISSING = "ClusterMissing"
+    CLUSTER_NOT_READY = "ClusterNotReady"
+    AUTHENTICATION_OFF = "AuthenticationOff"
+    USER_TAKEN = "UsernameTaken"
+    SECRET_TAKEN = "SecretTaken"
+    PASSWORD_INVALID = "PasswordInvalid"
+    CERTIFICATE_MISSING = "CertificateMissing"
+    REFUSED = "Refused"
+
+
+_READY: Final = (UserReason.READY, UserReason.ROTATING, UserReason.PASSWORD_RESET)
+_NORMAL: Final = (UserReason.READY, UserReason.ROTATING, UserReason.CLUSTER_NOT_READY)
+
+
+class BlockedError(Exception):
+    """A pass can't go on. The status shows the reason and the message."""
+
+    def __init__(self, reason: UserReason, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+async def write_status(
+    tools: Tools, user: Manifest, reason: UserReason, message: str, fields: Manifest | None = None
+) -> None:
+    """Write the condition Ready and further fields if they have changed, with an Event for a new reason."""
+    metadata, before = user["metadata"], user.get("status") or {}
+    generation, old = metadata.get("generation", 0), parse_conditions(before.get("conditions") or ())
+    ready = condition(ConditionType.READY, reason in _READY, reason, message, generation=generation)
+    conditions = merge_conditions(old, [ready], now_text=to_timestamp(tools.clock()))
+    status = {"observedGeneration": generation, "conditions": [one.to_json() for one in conditions]}
+    if patch := merge_patch(before, {**before, **status, **(fields or {})}):
+        await tools.guard.confirm(is_harmless=True)
+        await tools.cache.patch(
+            USERS,
+            metadata["namespace"],
+            metadata["name"],
+            {"status": patch},
+            uid=metadata["uid"],
+            subresource="status",
+        )
+        if all(one.reason != reason for one in old):
+            event = Event(reason=reason.value, message=message, is_warning=reason not in _NORMAL)
+            await tools.events.post(user, event)

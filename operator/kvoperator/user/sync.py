@@ -1,0 +1,180 @@
+"""Makes the cluster and the Secret match one KVUser. The cluster goes first, so the Secret works at once."""
+
+import logging
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.base.passwords import new_password, write_secret
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.kube import SECRETS, SERVICES, Manifest
+from kvoperator.manifests.credentials import content_of
+from kvoperator.model.auth import AuthStatus, password_problem
+from kvoperator.model.observed import hex_id
+from kvoperator.model.status import from_timestamp, to_timestamp
+from kvoperator.user.cluster import UserCluster, read_accounts
+from kvoperator.user.plan import Account, is_foreign, plan_accounts
+from kvoperator.user.secret import Notes, digest_of, is_own, notes_of, user_secret, values_of
+from kvoperator.user.spec import UserSpec
+from kvoperator.user.status import BlockedError, UserReason, write_status
+from kvoperator.user.tls import user_tls
+
+__all__ = ["Sync"]
+
+logger = logging.getLogger(__name__)
+
+_SHOW_DRIFT_S: Final = 3600.0
+"""How long `kubectl get` shows that a password was reset: as long as Kubernetes keeps the Event."""
+
+
+@dataclass(slots=True)
+class Sync:
+    tools: Tools
+    user: Manifest
+    spec: UserSpec
+    cluster: UserCluster
+    checked: object
+    """Stands for the state in which the cluster last needed no change. It saves logins, which are costly."""
+    has_drifted: bool = False
+
+    async def run(self) -> None:
+        """Raises BlockedError, MemberError and KubeError."""
+        tools, spec, cluster = self.tools, self.spec, self.cluster
+        live = await tools.kube.get(SECRETS, cluster.namespace, spec.secret_name)
+        if live is not None and not is_own(live, self.user):
+            message = (
+                f"Secret {spec.secret_name} exists, and is not this KVUser's. Delete it, or create the "
+                "KVUser with another spec.secret.name"
+            )
+            raise BlockedError(UserReason.SECRET_TAKEN, message)
+        status = await self._auth_status()
+        before = values_of(live, spec)
+        password = await self._password(before.get("password"))
+        tls = await user_tls(tools, cluster, spec, before)
+        notes = replace(notes_of(live), keys=spec.keys)
+        is_due = notes.pending and tools.clock() >= notes.pending_until_s
+        if is_due or self.checked != self._state(status, password, notes):
+            async with await cluster.accounts(tools) as accounts:
+                notes = await self._sync_accounts(accounts, status, password, notes, tls.names_user)
+        name = spec.identity.stand_in if notes.pending else spec.identity.user
+        values = {"endpoints": cluster.service_url.encode(), "username": name.encode(), **tls.values}
+        if password is not None:
+            values["password"] = password.encode()
+        if (secret := user_secret(self.user, spec, values, notes, live)) != live:
+            await tools.guard.confirm()
+            secret = await write_secret(tools, secret)
+        await self._report(secret, status, notes, tls.problem)
+
+    async def _auth_status(self) -> AuthStatus:
+        cluster, tools = self.cluster, self.tools
+        if await tools.cache.get(SERVICES, cluster.namespace, cluster.name) is None:
+            raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {cluster.name} has no Service yet")
+        async with await cluster.accounts(tools, logs_in=False) as accounts:
+            status = await accounts.status()
+        if status.cluster_id != cluster.cluster_id:
+            message = f"another cluster answers at the addresses of KVCluster {cluster.name}"
+            raise BlockedError(UserReason.CLUSTER_NOT_READY, message)
+        return status
+
+    async def _password(self, present: bytes | None) -> str | None:
+        spec = self.spec
+        if not spec.has_password:
+            return None
+        name, key = spec.password_source or (spec.secret_name, spec.keys["password"])
+        if spec.password_source is not None:
+            present = content_of(await self.tools.kube.get(SECRETS, self.cluster.namespace, name)).get(
+                key, b""
+            )
+        if present is None:
+            return new_password()
+        if problem := password_problem(present):
+            raise BlockedError(UserReason.PASSWORD_INVALID, f"key {key} of Secret {name} {problem}")
+        return present.decode()
+
+    def _state(self, status: AuthStatus, password: str | None, notes: Notes) -> object:
+        return status, self.spec, digest_of(self.user, password), notes
+
+    async def _sync_accounts(
+        self,
+        accounts: AccountsApi,
+        status: AuthStatus,
+        password: str | None,
+        notes: Notes,
+        has_certificate: bool,
+    ) -> Notes:
+        """Make the changes that the cluster needs. Return the new notes."""
+        identity, digest, now_s = self.spec.identity, digest_of(self.user, password), self.tools.clock()
+        found = await read_accounts(accounts, identity)
+        was_created = (self.user.get("status") or {}).get("clusterID") == hex_id(status.cluster_id)
+        if is_foreign(found, was_created=was_created):
+            message = (
+                f"the cluster has a user {identity.user} that this KVUser has not created. Delete that "
+                "user, or create the KVUser with another spec.username"
+            )
+            raise BlockedError(UserReason.USER_TAKEN, message)
+
+        async def tried(name: str, account: Account | None) -> Account | None:
+            if account is None or password is None:
+                return account
+            if not status.is_enabled:  # then nobody can log in
+                return replace(account, has_password=digest == notes.applied)
+            return replace(account, has_password=await accounts.accepts(name, password))
+
+        found = replace(
+            found,
+            user=await tried(identity.user, found.user),
+            stand_in=await tried(identity.stand_in, found.stand_in),
+        )
+        is_refused = status.is_enabled and password is not None and found.user and not found.user.has_password
+        # In another cluster, such as a restored one, no application relies on the old password.
+        is_new = bool(is_refused) and was_created and digest != notes.applied
+        self.has_drifted = bool(is_refused) and was_created and not is_new
+        until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
+        keeps_old = is_new and not has_certificate and now_s < until_s
+        changes = plan_accounts(self.spec, found, password, keeps_old_password=keeps_old)
+        if changes:
+            await self.tools.guard.confirm()
+        for change in changes:
+            logger.info(
+                "acting", extra={"user": f"{self.cluster.namespace}/{identity.user}", "action": repr(change)}
+            )
+            await accounts.change(change)
+            self.tools.metrics.actions.labels(type(change).__name__, "done").inc()
+        if keeps_old:
+            notes = replace(notes, pending=digest, pending_until_s=until_s)
+        else:
+            notes = Notes(keys=notes.keys, applied=digest)
+        self.checked = None if changes else self._state(status, password, notes)
+        return notes
+
+    async def _report(self, secret: Manifest, status: AuthStatus, notes: Notes, tls_problem: str) -> None:
+        spec, now_s = self.spec, self.tools.clock()
+        user = spec.identity.user
+        fields = {
+            "username": user,
+            "secretName": spec.secret_name,
+            "secretUID": secret["metadata"]["uid"],
+            "clusterID": hex_id(status.cluster_id),
+        }
+        reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
+        if self.has_drifted:
+            reset_at = fields["lastPasswordReset"] = to_timestamp(now_s)
+        reason, message = UserReason.READY, f"Secret {spec.secret_name} has the credentials of {user}"
+        if tls_problem:
+            reason, message = UserReason.CERTIFICATE_MISSING, tls_problem
+        elif not status.is_enabled:
+            reason = UserReason.AUTHENTICATION_OFF
+            message += f", but KVCluster {self.cluster.name} lets anybody in. Set its spec.auth.managed"
+        elif notes.pending:
+            reason = UserReason.ROTATING
+            message = (
+                f"{user} keeps the old password until {to_timestamp(notes.pending_until_s)}; until then, the "
+                f"Secret names {spec.identity.stand_in}, which has the new one"
+            )
+        elif reset_at and now_s - from_timestamp(reset_at) < _SHOW_DRIFT_S:
+            reason = UserReason.PASSWORD_RESET
+            message = (
+                f"somebody changed the password of {user} in the cluster; at {reset_at} the operator "
+                f"reset it to the one in Secret {spec.secret_name}"
+            )
+        await write_status(self.tools, self.user, reason, message, fields)
