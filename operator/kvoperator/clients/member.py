@@ -5,10 +5,12 @@ that don't answer are missing from the result.
 """
 
 import asyncio
+import copy
 import logging
 import re
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from pathlib import Path
@@ -28,6 +30,7 @@ from kvclient.tokens import Credentials
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
+from kvoperator.clients.accounts import AccountsApi, accounts_of
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 
@@ -117,6 +120,12 @@ class MemberApi(Protocol):
 
     async def feature_level(self, endpoint: str) -> int | None:
         """The cluster's feature level; None without an answer."""
+        ...
+
+    def accounts(
+        self, endpoints: Sequence[str], credentials: Credentials | None
+    ) -> AbstractAsyncContextManager[AccountsApi]:
+        """The users and roles, for a caller with these credentials."""
         ...
 
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
@@ -254,6 +263,13 @@ class MemberClient:
                 "member returned no status over HTTP", extra={"endpoint": endpoint, "error": str(error)}
             )
             return 0, None
+
+    def accounts(
+        self, endpoints: Sequence[str], credentials: Credentials | None
+    ) -> AbstractAsyncContextManager[AccountsApi]:
+        caller = copy.copy(self)
+        caller._credentials = credentials
+        return accounts_of(caller._client(endpoints, _WRITE_TIMEOUT_S))
 
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
         answer = await self._change(

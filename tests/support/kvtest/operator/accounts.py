@@ -1,0 +1,151 @@
+"""Users and roles of the simulated cluster, and ways to change KVUsers and Secrets by hand."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+from kvclient.tokens import Credentials
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.kube import SECRETS, Manifest
+from kvoperator.errors import MemberError
+from kvoperator.manifests.credentials import content_of, secret_with
+from kvoperator.model import auth
+from kvoperator.user.status import USERS
+
+if TYPE_CHECKING:
+    from kvtest.operator.world import World
+
+__all__ = ["Accounts", "add_user", "read_secret", "set_secret", "simulated_accounts", "user_condition"]
+
+NAMESPACE = "apps"
+
+
+class Accounts:
+    """What the members know. It refuses what they refuse."""
+
+    def __init__(self) -> None:
+        self.is_enabled = False
+        self.revision = 1
+        self.passwords: dict[str, str | None] = {}
+        self.roles: dict[str, set[str]] = {}
+        """The roles of each user."""
+        self.permissions: dict[str, dict[tuple[bytes, bytes], auth.Access]] = {}
+
+    def accepts(self, user: str, password: str) -> bool:
+        return self.passwords.get(user) == password
+
+    def admits(self, credentials: Credentials | None) -> bool:
+        """Whether the caller may act as root."""
+        if not self.is_enabled:
+            return True
+        is_known = credentials is not None and self.accepts(credentials.user, credentials.password)
+        return is_known and credentials is not None and auth.ROOT in self.roles[credentials.user]
+
+    def change(self, change: auth.AuthChange) -> None:
+        try:
+            self._change(change)
+        except KeyError as error:
+            raise MemberError(f"{change}: not found") from error
+        self.revision += 1
+
+    def _change(self, change: auth.AuthChange) -> None:
+        match change:
+            case auth.AddUser(user, password) if user not in self.roles:
+                self.roles[user], self.passwords[user] = set(), password
+            case auth.SetPassword(user, password) if user in self.roles:
+                self.passwords[user] = password
+            case auth.DeleteUser(user):
+                del self.roles[user], self.passwords[user]
+            case auth.AddRole(role) if role not in self.permissions:
+                self.permissions[role] = {}
+            case auth.DeleteRole(role):
+                del self.permissions[role]
+                for roles in self.roles.values():
+                    roles.discard(role)
+            case auth.GrantRole(user, role) if role == auth.ROOT or role in self.permissions:
+                self.roles[user].add(role)
+            case auth.RevokeRole(user, role):
+                self.roles[user].remove(role)
+            case auth.GrantPermission(role, keys, access):
+                self.permissions[role][keys] = access
+            case auth.RevokePermission(role, keys):
+                del self.permissions[role][keys]
+            case auth.EnableAuth() if auth.ROOT in self.roles[auth.ROOT]:
+                self.is_enabled = True
+            case _:
+                raise MemberError(f"{change}: refused")
+
+
+class _Session:
+    """Implements `AccountsApi`. As with real members, a token ends when its user's password changes."""
+
+    def __init__(self, world: "World", credentials: Credentials | None) -> None:
+        self._world, self._credentials = world, credentials
+
+    def _state(self, *, needs_root: bool = True) -> Accounts:
+        world = self._world
+        world.elect()
+        if world.cluster is None or world.cluster.leader is None:
+            raise MemberError("no quorum")
+        if needs_root and not world.accounts.admits(self._credentials):
+            raise MemberError("authentication failed")
+        return world.accounts
+
+    async def status(self) -> auth.AuthStatus:
+        state = self._state(needs_root=False)
+        assert self._world.cluster is not None
+        return auth.AuthStatus(state.is_enabled, state.revision, self._world.cluster.id)
+
+    async def accepts(self, user: str, password: str) -> bool:
+        return self._state(needs_root=False).accepts(user, password)
+
+    async def roles_of(self, user: str) -> frozenset[str] | None:
+        roles = self._state().roles.get(user)
+        return None if roles is None else frozenset(roles)
+
+    async def permissions_of(self, role: str) -> auth.Permissions | None:
+        found = self._state().permissions.get(role)
+        return None if found is None else dict(found)
+
+    async def change(self, change: auth.AuthChange) -> None:
+        self._world.say(f"operator: {change}")
+        self._world._maybe_fail("member", is_after=False)
+        self._state().change(change)
+        self._world._maybe_fail("member", is_after=True)
+
+
+@asynccontextmanager
+async def simulated_accounts(world: "World", credentials: Credentials | None) -> AsyncIterator[AccountsApi]:
+    yield _Session(world, credentials)
+
+
+def add_user(world: "World", name: str = "shop", **spec: Any) -> Manifest:
+    """Apply a KVUser that may, by default, read and write below its name."""
+    default = {
+        "clusterRef": {"name": "demo"},
+        "permissions": [{"prefix": f"/{name}/", "access": "ReadWrite"}],
+    }
+    metadata = {"name": name, "namespace": NAMESPACE}
+    body = {"apiVersion": USERS.api_version, "kind": USERS.kind, "metadata": metadata, "spec": default | spec}
+    return world.kube.put(USERS, body)
+
+
+def user_condition(world: "World", name: str = "shop") -> Manifest:
+    user = world.kube.find(USERS, NAMESPACE, name) or {}
+    return next(iter(user.get("status", {}).get("conditions", ())), {})
+
+
+def read_secret(world: "World", name: str) -> dict[str, str]:
+    secret = world.kube.find(SECRETS, NAMESPACE, name)
+    return {key: value.decode() for key, value in content_of(secret).items()}
+
+
+def set_secret(world: "World", name: str, values: dict[str, str]) -> None:
+    """Create a Secret, or change some of its keys."""
+    live = world.kube.find(SECRETS, NAMESPACE, name)
+    content = content_of(live) | {key: value.encode() for key, value in values.items()}
+    secret = secret_with(content, {"name": name, "namespace": NAMESPACE}, live)
+    if live is None:
+        world.kube.put(SECRETS, secret)
+    else:
+        world.kube.update(SECRETS, live, lambda one: one.update(data=secret["data"]))
