@@ -742,15 +742,21 @@ spec:
                 auth:
                   type: object
                   description: >-
-                    How the operator logs in to the members. By default, it doesn't. Set this before you turn on
-                    authentication in the cluster.
+                    Authentication. Set managed, and the operator takes care of it. If you turn it on yourself, set
+                    secretName first, so that the operator can log in.
                   properties:
+                    managed:
+                      type: boolean
+                      description: >-
+                        The operator creates the user root, keeps its password in the Secret CLUSTER-root, and turns
+                        authentication on. The default is false. Going back to false doesn't turn authentication off.
                     secretName:
                       type: string
                       minLength: 1
                       maxLength: 253
                       description: >-
                         Name of a Secret with the keys username and password, for a user that has the role root.
+                        With managed, it takes the place of CLUSTER-root.
                 service:
                   type: object
                   description: The Service for clients, which has the cluster's name. By default, only pods can reach it.

@@ -148,7 +148,7 @@ class _Pass:
         """The lane's plan. If the lane fails, its conditions stay as they are."""
         lane = self._lanes[name]
         try:
-            return await lane.propose(context, self._tools.cache)
+            return await lane.proposal(context, self._tools.cache, self._tools)
         except Exception as error:
             kept = tuple(one for one in context.observed.status.conditions if one.type in lane.conditions)
             return Proposal(conditions=kept, requeue_after_s=await self._survive(name, error))
@@ -235,7 +235,7 @@ class _Pass:
         if lane == SERIAL:
             is_same = plan(context).action == change.action
         else:
-            proposal = await self._lanes[lane].propose(context, self._tools.kube)
+            proposal = await self._lanes[lane].proposal(context, self._tools.kube, self._tools)
             second = plan(context, {lane: proposal}, self._memory.attempts).changes.get(lane)
             is_same = second is not None and second.action == change.action
         if not is_same:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from kvoperator.model.auth import read_login_secret, read_root_secret
 from kvoperator.model.history import QuotaCompaction, read_quota_compaction
 from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.pod_extras import PodExtras, read_pod_extras
@@ -163,6 +164,8 @@ class ClusterSpec:
     service: ServiceSpec = field(default_factory=ServiceSpec)
     auth_secret: str | None = None
     """Secret with the username and password of a user that has the role root."""
+    root_secret: str | None = None
+    """With managed authentication: the Secret with the password that root should have."""
     restore: RestoreSpec | None = None
     upgrade: UpgradeSpec = field(default_factory=UpgradeSpec)
     is_paused: bool = False
@@ -212,7 +215,8 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         closes_peer_port=reader.section("networkPolicy").boolean("enabled", True),
         service=read_service(reader.section("service")),
         allow_list=read_allow_list(reader.section("networkPolicy")),
-        auth_secret=reader.section("auth").text("secretName"),
+        auth_secret=read_login_secret(reader.section("auth"), cluster),
+        root_secret=read_root_secret(reader.section("auth"), cluster),
         restore=_restore(reader.section("bootstrap")),
         upgrade=read_upgrade_spec(reader.section("upgrade")),
         is_paused=reader.boolean("paused", False),

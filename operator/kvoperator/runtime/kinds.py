@@ -7,7 +7,7 @@ from kvoperator.base.kind import Kind
 
 __all__ = ["all_kinds"]
 
-_FOLDERS: Final = ("cluster", "snapshot")
+_FOLDERS: Final = ("cluster", "snapshot", "user")
 """Each has a module `kind` that defines `KIND`."""
 
 

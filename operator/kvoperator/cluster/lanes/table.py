@@ -14,7 +14,7 @@ from kvoperator.cluster.plan.decision import Context
 
 __all__ = ["Lane", "all_lanes"]
 
-_FOLDERS: Final = ("children",)
+_FOLDERS: Final = ("children", "auth")
 """Each has a module `lane` that defines `LANE`."""
 
 _A = TypeVar("_A")
@@ -27,14 +27,21 @@ class Lane(Generic[_A]):
     Members, pods, volumes and the StatefulSet belong to the serial lane. No other lane may change them.
     """
 
-    propose: Callable[[Context, KubeReader], Awaitable[Proposal[_A]]]
+    propose: Callable[[Context, KubeReader], Awaitable[Proposal[_A]]] | None = None
     """Read what the context lacks, and call the lane's pure planner."""
+    propose_live: Callable[[Context, Tools], Awaitable[Proposal[_A]]] | None = None
+    """Instead of ``propose``, for a lane that asks the members or the API server itself."""
     act: Callable[[_A, Context, Tools], Awaitable[Sequence[Event]]]
     """Carry out one action, which must be safe to repeat. Return the Events to post."""
     conditions: tuple[StrEnum, ...] = ()
     """The types of the lane's own conditions. True means that all is well."""
     watched: Mapping[ResourceType, Labels] = field(default_factory=dict)
     """Types that the lane reads from the cache, if the cache doesn't watch them anyway."""
+
+    async def proposal(self, context: Context, kube: KubeReader, tools: Tools) -> Proposal[_A]:
+        if self.propose_live is not None:
+            return await self.propose_live(context, tools)
+        return Proposal() if self.propose is None else await self.propose(context, kube)
 
 
 def all_lanes() -> dict[str, Lane[Any]]:

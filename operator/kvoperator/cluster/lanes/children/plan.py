@@ -12,6 +12,7 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.services import client_service, headless_service
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model.actions import ApplyChild, DeleteObject
+from kvoperator.model.auth import AUTH_CONDITION
 from kvoperator.model.observed import ChildKind, Observed
 
 __all__ = ["ChildAction", "plan_children"]
@@ -40,8 +41,16 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
         yield ChildKind.DISRUPTION_BUDGET, disruption_budget(name, namespace, uid, voters=voters)
     if (policy := wanted_policy(context.spec, observed)) is not None:
         yield ChildKind.NETWORK_POLICY, policy
-    if _is_founded_for_good(observed):
+    if _is_founded_for_good(observed) and not _waits_for_authentication(context):
         yield ChildKind.CLIENT_SERVICE, client_service(name, namespace, uid, context.spec)
+
+
+def _waits_for_authentication(context: Context) -> bool:
+    """Clients must not reach a new cluster before managed authentication is on."""
+    observed = context.observed
+    is_on = any((one.type, one.status) == (AUTH_CONDITION, "True") for one in observed.status.conditions)
+    is_new = ChildKind.CLIENT_SERVICE not in observed.children
+    return context.spec.root_secret is not None and is_new and not is_on
 
 
 def _is_founded_for_good(observed: Observed) -> bool:
