@@ -23,7 +23,7 @@ async def original(image: str = "node:1") -> World:
         await world.settle()
         await run(world, 4)
         world.commit(50)
-        del world.reconciler, world.cache  # their metrics can't be copied
+        del world.reconciler, world.users, world.cache  # their metrics can't be copied
     world = copy.deepcopy(_originals[image])
     world.default_image = "node:2"
     world.restart_operator()

@@ -282,7 +282,7 @@ async def _start(operation: Operation) -> FailpointWorld:
         for _ in range(3):
             await world.turn()
         # The reconcilers' metrics can't be copied, and every operation starts with a new operator anyway.
-        del world.reconciler, world.snapshots, world.cache
+        del world.reconciler, world.users, world.snapshots, world.cache
         _starts[key] = world
     world = copy.deepcopy(_starts[key])
     world.restart_operator()

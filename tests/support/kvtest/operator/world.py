@@ -10,10 +10,13 @@ Nothing here waits. Time is a number, and each part acts only when `step` select
 
 import random
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any
 
+from kvclient.tokens import Credentials
 from kvoperator.base.kind import Tools
+from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import (
@@ -23,6 +26,7 @@ from kvoperator.clients.kube import (
     EVENTS,
     NETWORK_POLICIES,
     PODS,
+    SECRETS,
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
@@ -40,10 +44,15 @@ from kvoperator.errors import (
     MemberError,
     MemberNotReadyError,
 )
+from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, to_timestamp
+from kvoperator.user.reconcile import UserReconciler
+from kvoperator.user.status import USERS
+from kvtest.operator.accounts import Accounts, simulated_accounts
 from kvtest.operator.fake_kube import FakeKube
 
 __all__ = ["InvariantError", "OperatorCrashError", "World", "on_lost_node"]
@@ -145,6 +154,7 @@ class World:
         self.now_s = EPOCH_S
         self.kube = make_kube(self.clock)
         self.cluster: Cluster | None = None
+        self.accounts = Accounts()
         self.disks: dict[str, Disk | None] = {}
         self.processes: dict[str, Process] = {}
         """The running members, by pod uid."""
@@ -193,10 +203,16 @@ class World:
         """The operator's cache reports a change."""
 
     def restart_operator(self) -> None:
-        async def connect(_namespace: str, _spec: object) -> "FakeMembers":
-            return FakeMembers(self)
+        async def connect(namespace: str, spec: ClusterSpec) -> "FakeMembers":
+            if spec.root_secret is None or spec.auth_secret is None:
+                return FakeMembers(self)
+            content = content_of(await self.cache.get(SECRETS, namespace, spec.auth_secret))
+            if "password" not in content:
+                raise MemberError(f"Secret {spec.auth_secret} does not exist")
+            return FakeMembers(self, Credentials("root", content["password"].decode()))
 
         watched = {type_: labels for lane in all_lanes().values() for type_, labels in lane.watched.items()}
+        watched[USERS] = {}
         self.cache = Cache(self.kube, watched=watched, on_change=self.object_changed, clock=self.clock)
         self.reconciler = ClusterReconciler(
             Tools(
@@ -209,6 +225,13 @@ class World:
                 clock=self.clock,
             )
         )
+        self.users = UserReconciler(self.reconciler.tools)
+
+    def open_accounts(self, credentials: Credentials | None) -> AbstractAsyncContextManager[AccountsApi]:
+        return simulated_accounts(self, credentials)
+
+    async def admits(self, credentials: Credentials | None) -> bool:
+        return self.accounts.admits(credentials)
 
     async def operator_pass(self) -> float | None:
         """Run one pass. Handle a crash or an API failure as the real process would."""
@@ -219,6 +242,8 @@ class World:
             if delay_s is None and await self.cache.get(CLUSTERS, NAMESPACE, NAME) is None:
                 memory = self.reconciler._memories
                 self._require(not memory, f"the operator remembers a deleted cluster: {memory}")
+            for user in list(self.kube.all(USERS, NAMESPACE)):
+                await self.users.run_pass(NAMESPACE, user["metadata"]["name"])
             return delay_s
         except OperatorCrashError:
             self.say("operator crashed")
@@ -948,8 +973,14 @@ class World:
 class FakeMembers:
     """Implements `MemberApi` for the simulated members. Checks every change before making it."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, credentials: Credentials | None = None) -> None:
         self._world = world
+        self._credentials = credentials
+
+    def accounts(
+        self, endpoints: Sequence[str], credentials: Credentials | None
+    ) -> AbstractAsyncContextManager[AccountsApi]:
+        return self._world.open_accounts(credentials)
 
     def _process(self, ordinal: int) -> Process | None:
         pod = self._world.kube.find(PODS, NAMESPACE, names.pod_name(NAME, ordinal))
@@ -962,6 +993,8 @@ class FakeMembers:
         statuses: dict[int, MemberStatus] = {}
         if cluster is None:
             return MemberReport(membership=None, statuses={})
+        if endpoints and not await world.admits(self._credentials):
+            return MemberReport(membership=None, statuses={}, problem="the members refuse the operator")
         is_reachable = False
         for ordinal in endpoints:
             process = self._process(ordinal)
