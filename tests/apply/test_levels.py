@@ -5,6 +5,7 @@ from kvnode.apply import levels
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import MalformedCommandError
 from kvnode.apply.levels import FEATURE_LEVEL, LevelTooHighError, LevelTooLowError, encode_level
+from kvnode.pb.rpc_pb2 import AuthRoleAddRequest
 from kvnode.storage.keyspace import meta_key
 from kvtest.members.state_machine import FIRST_MEMBER, StateMachine
 
@@ -28,6 +29,15 @@ def test_a_command_above_the_level_is_refused_even_by_a_member_that_knows_it(mon
     machine.reopen()
     machine.put(b"key")
     assert machine.revision == 2
+
+
+def test_commands_for_users_and_roles_can_have_a_level_too(monkeypatch):
+    monkeypatch.setitem(levels.COMMAND_LEVELS, CommandKind.ROLE_ADD, 1)
+    machine, payload = StateMachine(), AuthRoleAddRequest(name="role").SerializeToString()
+    with pytest.raises(LevelTooLowError):
+        machine.raw(CommandKind.ROLE_ADD, payload)
+    machine.raw(CommandKind.FEATURE_LEVEL, encode_level(1, EVERYONE))
+    machine.raw(CommandKind.ROLE_ADD, payload)
 
 
 @pytest.mark.parametrize(

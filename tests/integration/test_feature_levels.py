@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from kvclient import KvClientError
 from kvclient.aio import Client
+from kvoperator.clients.member import MemberClient
 from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
 from kvtest.released.checkouts import RELEASES, released_kvnode
 
@@ -15,9 +16,12 @@ NEW = (
     sys.executable,
     "-c",
     """
+import os
 from kvnode.apply import commands, levels
 from kvnode.cli import main
 levels.COMMAND_LEVELS[commands.CommandKind.COMPACT] = 1
+levels.COMMAND_LEVELS[commands.CommandKind.LEASE_REVOKE_MANY] = 1
+os.environ["ETCD_FEATURE_LEVEL_DELAY"] = "0s"
 raise SystemExit(main())
 """,
 )
@@ -78,6 +82,24 @@ def test_a_new_command_is_refused_until_all_members_are_upgraded(
     assert "format version 5" in third.log_tail
     run_as(third, NEW)
     assert level_of(third) == 1
+
+
+def test_the_level_rises_only_after_all_members_have_run_for_a_while(
+    cluster: Callable[..., ClusterProcesses],
+) -> None:
+    pair = cluster(2, command=(*NEW, "--feature-level-delay=1h"))
+    wait_for_answer(pair[0], "all members must first run for 3600 s")
+    assert level_of(pair[0]) == 0
+    run_as(pair[0], (*NEW, "--feature-level-delay=1s"))
+    wait_for_answer(pair[0], "done")
+
+
+async def test_a_command_of_the_leader_raises_the_level_too(cluster: Callable[..., ClusterProcesses]) -> None:
+    (member,) = cluster(1, command=NEW)
+    async with Client(member.client_url, timeout_s=30.0) as client:
+        await client.lease.grant(1)
+    wait_until(lambda: level_of(member) == 1, what="the lease's expiry has raised the level")
+    assert await MemberClient().feature_level(member.client_url) == 1
 
 
 async def test_an_old_member_that_joins_later_gets_no_entries(

@@ -204,12 +204,11 @@ class Applier:
             CommandKind.LEASE_CHECKPOINT: self._lease_checkpoint,
         }
         self._handlers.update(self._cluster.handlers())
-        for kind in COMMAND_LEVELS:
-            self._handlers[kind] = partial(self._if_allowed, kind, self._handlers[kind])
         self._auth_commands = AuthCommands(
             self.auth,
             self.permissions,
             self._handlers,
+            gate=self._gate,
             position=lambda: self._index,
             revision=lambda: self.store.current_revision,
         )
@@ -565,6 +564,11 @@ class Applier:
         for checkpoint in request.checkpoints:
             self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._batch)
         return LeaseCheckpointResponse(header=self._header()) if wants_answer else None
+
+    def _gate(
+        self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
+    ) -> Callable[[bytes, bool], ApplyResult | None]:
+        return partial(self._if_allowed, kind, handler) if kind in COMMAND_LEVELS else handler
 
     def _if_allowed(
         self,

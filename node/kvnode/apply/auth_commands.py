@@ -67,6 +67,7 @@ class AuthCommands:
         auth: the users and roles.
         permissions: checks what each request needs.
         handlers: the applier's handlers by kind.  This class changes the table in place.
+        gate: makes the handler of a kind refuse commands above the cluster's feature level.
         position: returns the index of the entry that is being applied.
         revision: returns the store's current revision, for headers.
     """
@@ -77,6 +78,7 @@ class AuthCommands:
         permissions: Permissions,
         handlers: dict[int, _Handler],
         *,
+        gate: Callable[[int, _Handler], _Handler],
         position: Callable[[], int],
         revision: Callable[[], int],
     ) -> None:
@@ -114,10 +116,9 @@ class AuthCommands:
         }
         for kind in (*admin, CommandKind.COMPACT, CommandKind.ALARM):
             self._checks[kind] = self._check_root
+        ungated: dict[int, _Handler] = handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
         #: The handlers without permission checks.
-        self._unguarded: Mapping[int, _Handler] = (
-            handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
-        )
+        self._unguarded: Mapping[int, _Handler] = {kind: gate(kind, one) for kind, one in ungated.items()}
         self._handlers = handlers
         handlers.update(self._unguarded)
         handlers[CommandKind.AS_USER] = self._as_user

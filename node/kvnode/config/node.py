@@ -190,6 +190,11 @@ class NodeConfig:
     strict_reconfig_check: bool = flag("true", "Refuse membership changes that would lose the quorum.")
     pre_vote: bool = flag("true", "Start an election only if a majority would vote for this member.")
     pace_messages: bool = flag("true", "As leader, save CPU by delaying messages that no client waits for.")
+    feature_level_delay_s: float = flag(
+        "15m",
+        "How long all members must have run and been connected before the cluster's feature level may rise. "
+        "Until it rises, an upgrade can be rolled back.",
+    )
     corrupt_check_time_s: float = flag(
         "0s", "How often the leader compares the data of all members. 0 means never."
     )

@@ -20,7 +20,7 @@ from kvnode.raft.types import MemberId
 from kvnode.server.cluster.bootstrap import find_mismatch
 from kvnode.server.cluster.joining import Joining
 from kvnode.server.cluster.leadership import Leadership
-from kvnode.server.cluster.leveling import raise_level
+from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.cluster.opening import open_data_dir, open_databases, read_state
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.core.calls import Calls
@@ -192,7 +192,9 @@ class Member:
                 removed=self._removed,
                 compacted=self._compaction.start,
                 over_quota=self.disk.over_quota,
-                raise_level=partial(raise_level, consensus, self.state, self._transport),
+                raise_level=Leveling(
+                    consensus, self.state, self._transport, self.config.feature_level_delay_s
+                ).raise_level,
                 send_snapshot=self.snapshots.send,
                 snapshot_installed=self.snapshots.installed,
             ),

@@ -190,8 +190,19 @@ class Consensus:
 
     def propose_as_leader(self, kind: CommandKind, payload: bytes, done: Callable[[Any], None]) -> None:
         """Propose a command that only the leader of this term may decide on; it fails when the term ends."""
-        self.proposals.add(kind, payload, done, self._loop.time(), only_term=self.node.term)
-        self.wake()
+        term = self.node.term
+
+        def go_on(error: KvError | None) -> None:
+            if error is None:
+                self.proposals.add(kind, payload, done, self._loop.time(), only_term=term)
+                self.wake()
+            else:
+                done(error)
+
+        if self.replica.applier.features.allows(kind):
+            go_on(None)
+        else:
+            self._reactions.raise_level(COMMAND_LEVELS[kind], go_on)
 
     def linearizable(self, done: Callable[[KvError | None], None]) -> None:
         """Call ``done(None)`` once everything committed before this call is applied here."""
