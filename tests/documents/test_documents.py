@@ -28,6 +28,8 @@ ON_KUBERNETES = (
     "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml",
     "helm upgrade kvcluster charts/kvcluster -n kvcluster-system -f kvcluster-values.yaml",
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.2.0"}}\'',
+    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"hibernated": true}}\'',
+    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"hibernated": false}}\'',
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
     # monitor.md

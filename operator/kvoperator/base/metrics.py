@@ -3,7 +3,7 @@
 from kvnode import __version__
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
-from kvoperator.model.conditions import ConditionStatus
+from kvoperator.model.conditions import ConditionStatus, ConditionType
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["Metrics"]
@@ -85,6 +85,10 @@ class Metrics:
                 gauge.labels(namespace, name).set(value)
         operation = status.operation
         self._operation.labels(namespace, name).set(operation.started_s if operation is not None else 0)
+        for kind in {ConditionType.HIBERNATED, ConditionType.UPGRADED} - {
+            one.type for one in status.conditions
+        }:
+            self._condition.remove_by_labels({"namespace": namespace, "name": name, "condition": kind})
         for condition in status.conditions:
             for possible in ConditionStatus:
                 is_it = condition.status == possible.value

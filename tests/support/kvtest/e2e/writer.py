@@ -31,9 +31,10 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Writer:
-    """A pod named ``writer`` that writes continuously through one cluster's client Service."""
+    """A pod that writes continuously through one cluster's client Service."""
 
     kubernetes: Kubernetes
+    name: str = "writer"
 
     def progress(self) -> Progress:
         return Progress(**self._ask("/progress"))
@@ -65,26 +66,26 @@ class Writer:
 
     def _ask(self, path: str) -> dict[str, Any]:
         text = self.kubernetes.execute(
-            "writer", "python", "-c", FETCH, f"http://127.0.0.1:{PORT}{path}", timeout_s=180
+            self.name, "python", "-c", FETCH, f"http://127.0.0.1:{PORT}{path}", timeout_s=180
         )
         answer: dict[str, Any] = json.loads(text)
         return answer
 
 
-def start_writer(kubernetes: Kubernetes, *, image: str, endpoint: str, node: str | None) -> Writer:
+def start_writer(
+    kubernetes: Kubernetes, *, image: str, endpoint: str, node: str | None, name: str = "writer"
+) -> Writer:
     program: JsonObject = {
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": {"name": "writer"},
         "data": {"writer.py": PROGRAM.read_text()},
     }
-    pod = restricted_pod(
-        "writer", image=image, command=["python", "/program/writer.py", str(PORT)], node=node
-    )
+    pod = restricted_pod(name, image=image, command=["python", "/program/writer.py", str(PORT)], node=node)
     container = pod["spec"]["containers"][0]
     container["env"] = [{"name": "ENDPOINT", "value": endpoint}]
     container["volumeMounts"] = [{"name": "program", "mountPath": "/program"}]
     pod["spec"]["volumes"] = [{"name": "program", "configMap": {"name": "writer"}}]
     kubernetes.apply(program, pod)
-    kubernetes.kubectl("wait", "pod/writer", "--for=condition=Ready", "--timeout=60s", timeout_s=70)
-    return Writer(kubernetes=kubernetes)
+    kubernetes.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=60s", timeout_s=70)
+    return Writer(kubernetes=kubernetes, name=name)
