@@ -157,7 +157,6 @@ spec:
                       description: Where pods mount the Secret. The keys ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY point there.
                     keys:
                       type: object
-                      default: {}
                       description: The names of the Secret's keys.
                       x-kubernetes-validations:
                         - rule: >-
