@@ -22,13 +22,14 @@ async def inspect_certificates(
     uses = _uses(spec, observed)
     if not uses:
         return None
+    is_managed = spec.tls is None or spec.tls.managed is not None
     if not is_second_look:
-        found = await _inspect(cache, uses, observed.namespace, now_s)
+        found = await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
         if not found.findings:
             return found
     # The cache keeps Secrets for minutes. They may have been renewed since then, or spoiled.
     cache.forget_secrets(observed.namespace)
-    return await _inspect(cache, uses, observed.namespace, now_s)
+    return await _inspect(cache, uses, observed.namespace, now_s, is_managed=is_managed)
 
 
 def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
@@ -59,7 +60,9 @@ def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
     return uses
 
 
-async def _inspect(cache: Cache, uses: list[Use], namespace: str, now_s: float) -> Inspection:
+async def _inspect(
+    cache: Cache, uses: list[Use], namespace: str, now_s: float, *, is_managed: bool
+) -> Inspection:
     secrets: dict[str, Files] = {}
     refused, missing = [], []
     for name in dict.fromkeys(name for use in uses for name in (use.secret, use.trusted_by)):
@@ -75,5 +78,8 @@ async def _inspect(cache: Cache, uses: list[Use], namespace: str, now_s: float) 
                 key: base64.b64decode(text or "") for key, text in (secret.get("data") or {}).items()
             }
     found = check(uses, secrets, now_s)
+    found = replace(found, unreadable=(*refused, *found.unreadable))
+    if is_managed:
+        return replace(found, awaited=tuple(missing))
     absent = (Finding(CertificateReason.SECRET_MISSING, f"Secret {name} does not exist") for name in missing)
-    return replace(found, findings=(*absent, *found.findings), unreadable=(*refused, *found.unreadable))
+    return replace(found, findings=(*absent, *found.findings))
