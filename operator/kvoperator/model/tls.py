@@ -59,8 +59,6 @@ class TlsSpec:
     """The client port also serves clients without TLS."""
     overlap_s: int = DEFAULT_OVERLAP_S
     """How long clients get to follow each step of a change."""
-    authorities: str = ""
-    """While the cluster moves to other Secrets: the old and the new authorities of clients, as PEM."""
 
 
 def client_ca_secret(cluster: str) -> str:

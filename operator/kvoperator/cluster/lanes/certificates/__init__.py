@@ -1,0 +1,1 @@
+"""The lane that makes and renews the authorities and certificates of managed TLS."""

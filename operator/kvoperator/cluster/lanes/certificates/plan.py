@@ -1,0 +1,242 @@
+"""Decides what to issue. The plan never contains a key.
+
+An authority is replaced in three steps: trust the next one, issue with it, and stop trusting the old one.
+Between the steps, the kubelets and the clients get time to load the changed Secrets.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from kvoperator.base.certificates import Facts
+from kvoperator.cluster.plan.changes import Change, Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.transport import present_transports
+from kvoperator.manifests.certificates import peer_names, server_names
+from kvoperator.model import tls
+from kvoperator.model.conditions import condition
+
+__all__ = ["Group", "Issued", "Leaf", "Step", "Stored", "Write", "groups_of", "plan_certificates"]
+
+_KUBELET_S: Final = 120
+"""The kubelet may take this long to update a mounted Secret."""
+
+
+class Issued(StrEnum):
+    CONDITION = "CertificatesIssued"
+
+
+class _Reason(StrEnum):
+    ISSUED = "Issued"
+    ISSUING = "Issuing"
+    REPLACING = "ReplacingAuthority"
+    NAME_TAKEN = "SecretNameTaken"
+
+
+class Step(StrEnum):
+    """The values describe the steps, for logs and Events."""
+
+    CREATE = "make an authority"
+    PREPARE = "make the next authority"
+    PROMOTE = "start to issue with the next authority"
+    RETIRE = "stop trusting former authorities"
+    ISSUE = "issue a certificate"
+    TRUST = "update the trusted authorities"
+    ADOPT = "take over the Secret"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Leaf:
+    """A certificate that the cluster needs."""
+
+    secret: str
+    common_name: str = ""
+    names: tuple[str, ...] = ()
+    """Without names, it is valid only for a client."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Group:
+    """An authority's Secret, and the certificates that it issues."""
+
+    secret: str
+    leaves: tuple[Leaf, ...]
+    settings: tls.ManagedTls
+    is_wanted: bool
+    """False if only pods that are to be replaced still use the certificates."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stored:
+    """What an existing Secret holds."""
+
+    version: str
+    is_ours: bool
+    is_owned: bool
+    """This KVCluster owns it, and not an earlier one of the same name."""
+    facts: Facts | None
+    """None if the certificate or its key is damaged."""
+    bundle: bytes
+    bundle_since_s: float = 0.0
+    """When the trusted authorities or the issuing one last changed."""
+    is_current: bool = False
+    """The group's present authority has issued the certificate."""
+    generation: int = 0
+    has_next: bool = False
+    is_hurried: bool = False
+    """The authority is replaced on request or after a loss, and not because of its age."""
+    former_expiries_s: tuple[float, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Write:
+    """Change one Secret, unless it has changed since it was observed."""
+
+    step: Step
+    group: Group
+    version: str | None
+    leaf: Leaf | None = None
+    """None for the authority's Secret."""
+
+    @property
+    def secret(self) -> str:
+        return (self.leaf or self.group).secret
+
+
+def groups_of(context: Context) -> list[Group]:
+    """The authorities that the operator keeps for this cluster."""
+    spec, observed, name = context.spec, context.observed, context.observed.name
+    managed = spec.tls.managed if spec.tls is not None else None
+    if managed is not None and managed.issuer is not None:
+        return []
+    used = {side.secret for one in present_transports(observed) for side in (one.client, one.peer)}
+    settings = managed or tls.ManagedTls()
+    peers = Group(
+        secret=tls.peer_ca_secret(name),
+        leaves=(Leaf(secret=tls.peer_secret(name), names=peer_names(observed)),),
+        settings=settings,
+        is_wanted=managed is not None or (spec.tls is None and spec.has_new_defaults),
+    )
+    server = Leaf(secret=tls.server_secret(name), names=server_names(spec, observed))
+    clients = Group(
+        secret=tls.client_ca_secret(name),
+        leaves=(server, Leaf(secret=tls.operator_secret(name), common_name="root")),
+        settings=settings,
+        is_wanted=managed is not None,
+    )
+    return [one for one in (peers, clients) if one.is_wanted or one.leaves[0].secret in used]
+
+
+def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposal[Write]:
+    writes: list[Write] = []
+    taken: list[str] = []
+    is_replacing = False
+    for group in groups_of(context):
+        secrets = (group.secret, *(leaf.secret for leaf in group.leaves))
+        foreign = [name for name in secrets if name in stored and not stored[name].is_ours]
+        authority = stored.get(group.secret)
+        if foreign or (authority is None and not group.is_wanted):
+            taken += foreign if group.is_wanted else []
+            continue
+        writes += _writes(context, group, stored)
+        if authority is not None and authority.is_hurried:
+            is_replacing |= authority.has_next or bool(authority.former_expiries_s)
+    changes = tuple(
+        Change(
+            action=write,
+            subject=write.secret,
+            description=f"{write.step} in Secret {write.secret}",
+            needs_second_look=False,  # the API server refuses it if the Secret has changed
+            is_brief=True,
+        )
+        for write in writes
+    )
+    if taken:
+        reason = _Reason.NAME_TAKEN
+        message = (
+            f"the operator needs the name of Secret {taken[0]}, which it did not make. Delete that Secret"
+        )
+    elif context.spec.tls is None or not any(group.is_wanted for group in groups_of(context)):
+        return Proposal(changes=changes)
+    elif any(write.version is None for write in writes):
+        reason, message = _Reason.ISSUING, changes[0].description
+    elif is_replacing:
+        reason, message = _Reason.REPLACING, "members trust the old and the new authority"
+    else:
+        reason, message = _Reason.ISSUED, "the operator renews the certificates"
+    is_well = reason in (_Reason.ISSUED, _Reason.REPLACING)
+    found = condition(Issued.CONDITION, is_well, reason, message, generation=context.observed.generation)
+    return Proposal(changes=changes, conditions=(found,))
+
+
+def _writes(context: Context, group: Group, stored: Mapping[str, Stored]) -> Iterator[Write]:
+    now_s, authority = context.now_s, stored.get(group.secret)
+    if authority is None or authority.facts is None or now_s >= authority.facts.expires_s:
+        step = Step.PROMOTE if authority is not None and authority.has_next else Step.CREATE
+        yield Write(step=step, group=group, version=authority.version if authority else None)
+        return
+    leaves = [stored[leaf.secret] for leaf in group.leaves if leaf.secret in stored]
+    is_trusted = all(
+        one.bundle == authority.bundle and _has_arrived(context, one.bundle_since_s) for one in leaves
+    )
+    has_work = False
+    for leaf in group.leaves:
+        one = stored.get(leaf.secret)
+        if found := _leaf_step(context, group, leaf, one, authority, is_trusted=is_trusted):
+            has_work = True
+            yield Write(step=found, group=group, leaf=leaf, version=one.version if one else None)
+    if not has_work and (found := _authority_step(context, group, authority, leaves, is_trusted=is_trusted)):
+        yield Write(step=found, group=group, version=authority.version)
+
+
+def _has_arrived(context: Context, written_s: float) -> bool:
+    """Whether all members and clients can be expected to have what was written at that time."""
+    pods, spec = context.observed.pods, context.spec
+    if not any(pod.is_running for pod in pods):
+        return True
+    wait_s = max(_KUBELET_S, spec.tls.overlap_s if spec.tls is not None else tls.DEFAULT_OVERLAP_S)
+    return context.now_s >= written_s + wait_s and not any(pod.is_node_lost for pod in pods)
+
+
+def _leaf_step(
+    context: Context, group: Group, leaf: Leaf, one: Stored | None, authority: Stored, *, is_trusted: bool
+) -> Step | None:
+    assert authority.facts is not None
+    if one is None or one.facts is None:
+        return Step.ISSUE
+    facts, now_s = one.facts, context.now_s
+    if one.is_current:
+        is_due = (
+            (facts.common_name, facts.names) != (leaf.common_name, frozenset(leaf.names))
+            or facts.lifetime_s > group.settings.lifetime_s + 1
+            # No certificate outlives its authority, so renewing the last one would gain nothing.
+            or (now_s >= facts.renewal_s and facts.expires_s < authority.facts.expires_s)
+        )
+    else:
+        is_due = is_trusted or now_s >= facts.expires_s - _KUBELET_S
+    if is_due:
+        return Step.ISSUE
+    if one.bundle != authority.bundle:
+        return Step.TRUST
+    return None if one.is_owned else Step.ADOPT
+
+
+def _authority_step(
+    context: Context, group: Group, authority: Stored, leaves: list[Stored], *, is_trusted: bool
+) -> Step | None:
+    facts, now_s = authority.facts, context.now_s
+    assert facts is not None
+    if not authority.is_owned:
+        return Step.ADOPT
+    if group.settings.authority_generation > authority.generation:
+        return Step.PREPARE
+    if authority.has_next:
+        is_due = is_trusted and (authority.is_hurried or now_s >= facts.renewal_s)
+        return Step.PROMOTE if is_due or now_s >= facts.expires_s - 1.5 * _KUBELET_S else None
+    if former := authority.former_expiries_s:
+        is_unused = all(one.is_current and _has_arrived(context, one.bundle_since_s) for one in leaves)
+        if now_s >= max(former) or (authority.is_hurried and is_unused):
+            return Step.RETIRE
+    # Early, so that clients with a copy of ca.crt have a sixth of the lifetime to fetch the next one.
+    return Step.PREPARE if now_s >= facts.issued_s + facts.lifetime_s / 2 else None

@@ -1,0 +1,128 @@
+"""Reads and fills the Secrets of managed TLS. Only this module handles their keys."""
+
+import base64
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from cryptography import x509
+
+from kvoperator.base import certificates
+from kvoperator.base.certificates import KeyPair
+from kvoperator.clients.kube import Manifest
+from kvoperator.clients.objects import is_controlled_by
+from kvoperator.cluster.lanes.certificates.plan import Step, Stored, Write
+from kvoperator.model import names
+from kvoperator.model.observed import Observed
+from kvoperator.model.status import from_timestamp, to_timestamp
+
+__all__ = ["changed_content", "stored_in"]
+
+_GENERATION: Final = f"{names.GROUP}/authority-generation"
+_HURRIED: Final = f"{names.GROUP}/replaced-early"
+_SINCE: Final = f"{names.GROUP}/authorities-changed"
+_CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n", re.S)
+
+
+def _data(secret: Manifest | None, key: str) -> bytes:
+    return base64.b64decode(((secret or {}).get("data") or {}).get(key) or "")
+
+
+def _pair(secret: Manifest | None, stem: str = "tls") -> KeyPair:
+    return KeyPair(_data(secret, f"{stem}.crt"), _data(secret, f"{stem}.key"))
+
+
+def _expiries_s(bundle: bytes) -> dict[bytes, float]:
+    """The readable certificates of a bundle, and when they expire."""
+    found = {}
+    for one in _CERTIFICATE.findall(bundle.rstrip() + b"\n"):
+        try:
+            found[one] = x509.load_pem_x509_certificate(one).not_valid_after_utc.timestamp()
+        except (ValueError, x509.InvalidVersion):
+            continue
+    return found
+
+
+def _bundle(authority: Manifest | None) -> bytes:
+    """The authorities to trust. The issuing one is among them, even if somebody has edited ca.crt."""
+    bundle, own = _data(authority, "ca.crt"), _data(authority, "tls.crt")
+    return bundle if own in bundle else own + b"".join(_expiries_s(bundle))
+
+
+def stored_in(secret: Manifest, authority: Manifest | None, observed: Observed) -> Stored:
+    metadata, pair, following = secret["metadata"], _pair(secret), _pair(secret, "next")
+    labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
+    is_authority, generation = secret is authority, annotations.get(_GENERATION, "")
+    bundle = _bundle(secret) if is_authority else _data(secret, "ca.crt")
+    trusted = _expiries_s(bundle) if is_authority else {}
+    is_owned = is_controlled_by(secret, observed.uid)
+    return Stored(
+        version=metadata["resourceVersion"],
+        is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),
+        is_owned=is_owned,
+        facts=certificates.facts_of(pair),
+        bundle=bundle,
+        bundle_since_s=from_timestamp(annotations.get(_SINCE)),
+        is_current=not is_authority
+        and certificates.is_issued_by(pair.certificate, _data(authority, "tls.crt")),
+        generation=int(generation) if generation.isdecimal() else 0,
+        has_next=bool(following.key) and certificates.facts_of(following) is not None,
+        is_hurried=annotations.get(_HURRIED) == "true",
+        former_expiries_s=tuple(
+            at_s for one, at_s in trusted.items() if one not in (pair.certificate, following.certificate)
+        ),
+    )
+
+
+def changed_content(
+    write: Write, secrets: Mapping[str, Manifest | None], now_s: float
+) -> tuple[dict[str, str | None], dict[str, str]]:
+    """The keys and annotations that the step changes. A key with None is removed."""
+    change = _change_authority if write.leaf is None else _change_leaf
+    data, annotations = ({}, {}) if write.step is Step.ADOPT else change(write, secrets, now_s)
+    return {key: base64.b64encode(value).decode() or None for key, value in data.items()}, annotations
+
+
+def _change_leaf(
+    write: Write, secrets: Mapping[str, Manifest | None], now_s: float
+) -> tuple[dict[str, bytes], dict[str, str]]:
+    leaf, authority, old = write.leaf, secrets[write.group.secret], secrets[write.secret]
+    assert leaf is not None
+    data = {"ca.crt": _bundle(authority)}
+    has_changed = data["ca.crt"] != _data(old, "ca.crt")
+    if write.step is Step.ISSUE:
+        issuer = _pair(authority)
+        pair = certificates.issue(
+            issuer,
+            leaf.common_name,
+            names=leaf.names,
+            usages=(certificates.SERVER, certificates.CLIENT) if leaf.names else (certificates.CLIENT,),
+            now_s=now_s,
+            lifetime_s=write.group.settings.lifetime_s,
+        )
+        data |= {"tls.crt": pair.certificate, "tls.key": pair.key}
+        has_changed |= not certificates.is_issued_by(_data(old, "tls.crt"), issuer.certificate)
+    return data, {_SINCE: to_timestamp(now_s)} if has_changed else {}
+
+
+def _change_authority(
+    write: Write, secrets: Mapping[str, Manifest | None], now_s: float
+) -> tuple[dict[str, bytes], dict[str, str]]:
+    group, old = write.group, secrets[write.secret]
+    if write.step is Step.PROMOTE:
+        pair = _pair(old, "next")
+        return {"tls.crt": pair.certificate, "tls.key": pair.key, "next.crt": b"", "next.key": b""}, {}
+    if write.step is Step.RETIRE:
+        return {"ca.crt": _data(old, "tls.crt")}, {_HURRIED: "false"}
+    pair = certificates.make_authority(
+        group.secret, now_s=now_s, lifetime_s=group.settings.authority_lifetime_s
+    )
+    # If the authority was lost, the members' Secrets tell whom they still trust.
+    known = _expiries_s(b"\n".join(_data(one, "ca.crt") for one in secrets.values()))
+    kept = b"".join(one for one, at_s in known.items() if at_s > now_s)
+    stem, wanted = "tls" if write.step is Step.CREATE else "next", group.settings.authority_generation
+    before = ((old or {}).get("metadata", {}).get("annotations") or {}).get(_GENERATION, "")
+    generation = int(before) if before.isdecimal() else 0
+    is_hurried = bool(kept) and (write.step is Step.CREATE or wanted > generation)
+    data = {f"{stem}.crt": pair.certificate, f"{stem}.key": pair.key, "ca.crt": kept + pair.certificate}
+    return data, {_GENERATION: str(max(wanted, generation)), _HURRIED: str(is_hurried).lower()}

@@ -1,0 +1,34 @@
+"""Reads the authorities in the Secrets that a cluster's members use or are to use."""
+
+import base64
+
+from kvoperator.clients.kube import SECRETS, KubeReader
+from kvoperator.cluster.plan.transport import present_transports
+from kvoperator.errors import KubeRefusedError
+from kvoperator.manifests.tls import wanted_transport
+from kvoperator.model.observed import Observed
+from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.transport import ObservedTls
+
+__all__ = ["observe_tls"]
+
+
+async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -> ObservedTls:
+    transports = [wanted_transport(spec, observed.name), *present_transports(observed)]
+    used = {
+        name
+        for one in transports
+        for name in (one.client.secret, one.client.operator_secret, one.peer.secret)
+    }
+    authorities, missing = {}, set()
+    for name in sorted(filter(None, used)):
+        try:
+            secret = await kube.get(SECRETS, observed.namespace, name)
+        except KubeRefusedError:
+            continue  # the operator may lack the right to read the members' Secrets
+        data = (secret or {}).get("data") or {}
+        if all(data.get(key) for key in ("tls.crt", "tls.key", "ca.crt")):
+            authorities[name] = base64.b64decode(data["ca.crt"]).decode("ascii", "ignore").replace("\r", "")
+        else:
+            missing.add(name)
+    return ObservedTls(authorities=authorities, missing=frozenset(missing))

@@ -1,0 +1,144 @@
+"""Turns TLS on or off, or moves it to other Secrets, in steps that let old and new pods work together.
+
+Each step is a rollout, and the next begins when all pods have it:
+
+- on or off: serve both, change the members' peer URLs, serve only the new way;
+- other authorities: trust both, show the new certificate, trust only the new authorities.
+
+The pods tell how far the change has come, so the user can change their mind at any step.
+"""
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvoperator.manifests.images import node_image, version_of
+from kvoperator.manifests.tls import wanted_transport
+from kvoperator.manifests.workload import STATE_NEW
+from kvoperator.model.observed import Observed
+from kvoperator.model.spec import ClusterSpec, SpecError
+from kvoperator.model.tls import DEFAULT_OVERLAP_S
+from kvoperator.model.transport import ObservedTls, Side, Transport
+
+__all__ = ["next_transport", "present_transports"]
+
+_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.S)
+
+
+def present_transports(observed: Observed) -> list[Transport]:
+    """The settings of all pods, the newest last, and then those of the template."""
+    pods = sorted(observed.pods, key=lambda pod: pod.created_s)
+    found = [pod.transport for pod in pods if pod.transport is not None and not pod.is_copied]
+    workload = observed.workload
+    template = workload.transport if workload is not None and not workload.is_copied else None
+    # `kubectl rollout undo` can bring back a template whose pods could talk to no other.
+    if template is not None and not (found and all(_is_apart(template, one) for one in found)):
+        found.append(template)
+    return found
+
+
+def _is_apart(one: Transport, other: Transport) -> bool:
+    return any(
+        not (a.serves_plain and b.serves_plain) and not (a.serves_tls and b.serves_tls)
+        for a, b in ((one.client, other.client), (one.peer, other.peer))
+    )
+
+
+def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Transport:
+    """The settings for new pods: the furthest step towards the spec that works with all present pods.
+
+    Raises:
+        SpecError: the members' image can't take the step.
+    """
+    wanted, present = wanted_transport(spec, observed.name), present_transports(observed)
+    if not present or _is_unborn(observed):
+        return wanted
+    clients = _relevant(present, wanted, lambda one: one.client)
+    peers = _relevant(present, wanted, lambda one: one.peer)
+    urls = (
+        [url for one in observed.membership.members for url in one.peer_urls] if observed.membership else []
+    )
+    have_moved = bool(urls) and all(url.startswith("https") == wanted.has_peer_tls for url in urls)
+    client = _step(wanted.client, clients, observed.tls, keeps_both=False)
+    peer = _step(wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not have_moved)
+    pending = "changing TLS: waiting for the members"
+    overlap_s = spec.tls.overlap_s if spec.tls is not None else DEFAULT_OVERLAP_S
+    if _is_overlapping(clients, client) and any(now_s < pod.created_s + overlap_s for pod in observed.pods):
+        client, peer = clients[-1], peers[-1]
+        pending = f"changing TLS: serving clients the old and the new way for {overlap_s} s"
+    # A pod can't start without its Secrets.
+    needed = {wanted.client.secret, wanted.client.operator_secret, wanted.peer.secret}
+    needed -= {name for one in (*clients, *peers) for name in (one.secret, one.operator_secret)}
+    if missing := sorted(observed.tls.missing.intersection(needed)):
+        client, peer = clients[-1], peers[-1]
+        pending = f"changing TLS: waiting for Secret {missing[0]} with tls.crt, tls.key and ca.crt"
+    if _cannot_share_ports(spec, observed) and (client.serves_both or peer.serves_both):
+        bound = "left as it was until spec.version is 0.2.0 or later: older members can't serve both ways"
+        raise SpecError("spec.tls", None, bound)
+    return Transport(
+        client=client,
+        peer=peer,
+        has_client_tls=_uses_tls(wanted.client, [*clients, client]),
+        has_peer_tls=_uses_tls(wanted.peer, [*peers, peer]),
+        pending="" if (client, peer) == (wanted.client, wanted.peer) else pending,
+    )
+
+
+def _is_unborn(observed: Observed) -> bool:
+    """Whether no member has ever run, perhaps because a Secret is missing."""
+    is_founding = observed.workload is not None and observed.workload.initial_state == STATE_NEW
+    has_run = any(pod.is_running or pod.last_exit for pod in observed.pods)
+    return is_founding and observed.status.cluster_id is None and not has_run
+
+
+def _cannot_share_ports(spec: ClusterSpec, observed: Observed) -> bool:
+    images = observed.status.images or observed.default_images
+    return version_of(node_image(spec.image, images.node)).removeprefix("v").startswith("0.1.")
+
+
+def _relevant(
+    present: Sequence[Transport], wanted: Transport, port: Callable[[Transport], Side]
+) -> list[Side]:
+    """If some pods serve only TLS and others only without it, leave out those that the spec doesn't want."""
+    sides, has_tls = [port(one) for one in present], port(wanted).serves_tls
+    if any(not one.serves_both and one.serves_tls == has_tls for one in sides):
+        return [one for one in sides if one.serves_both or one.serves_tls == has_tls]
+    return sides
+
+
+def _step(wanted: Side, present: Sequence[Side], tls: ObservedTls, *, keeps_both: bool) -> Side:
+    secured = [one for one in present if one.serves_tls]
+    if not wanted.serves_tls:
+        if keeps_both or not all(one.serves_plain for one in present):
+            return replace(secured[-1], serves_plain=True)
+        return wanted
+    serves_plain = wanted.serves_plain or keeps_both or len(secured) < len(present)
+
+    def own(side: Side) -> set[str]:
+        return set(_CERTIFICATE.findall(tls.authorities.get(side.secret or "", "")))
+
+    def trusted(side: Side) -> set[str]:
+        return set(_CERTIFICATE.findall(side.authorities)) or own(side)
+
+    new = own(wanted)
+    others = [one for one in secured if new and own(one) and own(one) != new]
+    if not others:
+        return replace(wanted, serves_plain=serves_plain)
+    both = "".join(f"{one}\n" for one in sorted(new.union(*map(own, others))))
+    distrusting = [one for one in others if not new <= trusted(one)]
+    return replace(distrusting[-1] if distrusting else wanted, serves_plain=serves_plain, authorities=both)
+
+
+def _is_overlapping(present: Sequence[Side], step: Side) -> bool:
+    """Whether all pods serve clients in two ways, and the step would change that."""
+    last = present[-1]
+    ends_one = (last.serves_both and not step.serves_both) or (last.authorities and last != step)
+    return bool(ends_one) and all(one == last for one in present)
+
+
+def _uses_tls(wanted: Side, present: Sequence[Side]) -> bool:
+    """Use the wanted scheme as soon as all pods serve it."""
+    if wanted.serves_tls:
+        return all(one.serves_tls for one in present)
+    return not all(one.serves_plain for one in present)

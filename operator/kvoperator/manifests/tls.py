@@ -1,0 +1,177 @@
+"""The parts of a member's pod that concern TLS, and how to read them back from a pod."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.model import names
+from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.tls import peer_secret
+from kvoperator.model.transport import Side, Transport
+
+__all__ = [
+    "schemes",
+    "tls_annotations",
+    "tls_args",
+    "tls_env",
+    "tls_hash_input",
+    "tls_mounts",
+    "tls_volumes",
+    "transport_in",
+    "transport_of",
+    "wanted_transport",
+]
+
+_FOLDER: Final = "/etc/kvcluster"
+_OPERATOR_SECRET: Final = f"{names.GROUP}/operator-secret"
+_OPTIONAL: Final = "ETCD_CLIENT_CERT_OPTIONAL"
+"""Not a flag, because members of version 0.1.0 would refuse to start."""
+
+
+def wanted_transport(spec: ClusterSpec, cluster: str) -> Transport:
+    """What the spec asks for in the end."""
+    tls = spec.tls
+    if tls is None:
+        if not spec.has_new_defaults:
+            return Transport()
+        peer = Side(secret=peer_secret(cluster), serves_plain=False, checks_certificate=True)
+        return Transport(peer=peer, has_peer_tls=True)
+    # Members always know a managed authority, so that the operator and users can log in with certificates.
+    is_managed = tls.managed is not None
+    takes_passwords = spec.auth_secret is not None or not tls.requires_client_certificate
+    client = Side(
+        secret=tls.client_secret,
+        serves_plain=tls.allows_plaintext,
+        checks_certificate=is_managed or tls.requires_client_certificate,
+        is_certificate_optional=is_managed and takes_passwords,
+        operator_secret=tls.operator_secret,
+    )
+    peer = Side(
+        secret=tls.peer_secret, serves_plain=False, checks_certificate=True, host_name=tls.peer_host_name
+    )
+    return Transport(client=client, peer=peer, has_client_tls=True, has_peer_tls=True)
+
+
+def transport_of(spec: ClusterSpec, cluster: str = "") -> Transport:
+    """What new pods get."""
+    return spec.transport or wanted_transport(spec, cluster)
+
+
+def schemes(side: Side) -> list[str]:
+    return [*(["http"] if side.serves_plain else []), *(["https"] if side.serves_tls else [])]
+
+
+def tls_hash_input(transport: Transport) -> list[object] | None:
+    """Later additions count only if they are set, so that existing clusters keep their hash."""
+    client, peer = transport.client, transport.peer
+    if not client.serves_tls and not peer.serves_tls:
+        return None
+    later = [client.is_certificate_optional]
+    later += [one for side in (client, peer) for one in (side.serves_both, bool(side.authorities))]
+    return [
+        client.secret,
+        peer.secret,
+        client.checks_certificate,
+        *([peer.host_name] if peer.host_name else []),
+        *([later, client.authorities, peer.authorities] if any(later) else []),
+    ]
+
+
+def _secured(transport: Transport) -> Iterator[tuple[str, Side]]:
+    sides = (("client", transport.client), ("peer", transport.peer))
+    return ((port, side) for port, side in sides if side.serves_tls)
+
+
+def _authorities_annotation(port: str) -> str:
+    return f"{names.GROUP}/{port}-authorities"
+
+
+def tls_annotations(transport: Transport) -> dict[str, str]:
+    found = {_authorities_annotation(port): one.authorities for port, one in _secured(transport)}
+    client = transport.client
+    if client.operator_secret != client.secret:
+        # The operator still needs this Secret after the spec has stopped naming it.
+        found[_OPERATOR_SECRET] = client.operator_secret or ""
+    return {name: value for name, value in found.items() if value}
+
+
+def tls_volumes(transport: Transport) -> Iterator[Manifest]:
+    for port, side in _secured(transport):
+        yield {"name": f"{port}-tls", "secret": {"secretName": side.secret, "defaultMode": 0o440}}
+        if side.authorities:
+            field = {
+                "apiVersion": "v1",
+                "fieldPath": f"metadata.annotations['{_authorities_annotation(port)}']",
+            }
+            items = [{"path": "ca.crt", "fieldRef": field}]
+            yield {"name": f"{port}-authorities", "downwardAPI": {"items": items}}
+
+
+def tls_mounts(transport: Transport) -> list[Manifest]:
+    return [
+        {"name": one["name"], "mountPath": f"{_FOLDER}/{one['name']}", "readOnly": True}
+        for one in tls_volumes(transport)
+    ]
+
+
+def tls_env(transport: Transport) -> list[Manifest]:
+    return [{"name": _OPTIONAL, "value": "true"}] if transport.client.is_certificate_optional else []
+
+
+def tls_args(transport: Transport) -> Iterator[str]:
+    client, peer = transport.client, transport.peer
+    for port, _ in _secured(transport):
+        prefix = "peer-" if port == "peer" else ""
+        yield f"--{prefix}cert-file={_FOLDER}/{port}-tls/tls.crt"
+        yield f"--{prefix}key-file={_FOLDER}/{port}-tls/tls.key"
+    if peer.serves_tls:
+        yield f"--peer-trusted-ca-file={_authority_file('peer', peer)}"
+        yield "--peer-client-cert-auth"
+        # All members share one certificate, which can't contain the addresses of their pods.
+        yield "--peer-skip-client-san-verification"
+    if peer.host_name:
+        yield f"--peer-cert-allowed-hostname={peer.host_name}"
+    if client.checks_certificate:
+        # Both or neither: a member that has only the authority would also ask clients for a certificate.
+        yield f"--trusted-ca-file={_authority_file('client', client)}"
+        yield "--client-cert-auth"
+
+
+def _authority_file(port: str, side: Side) -> str:
+    return f"{_FOLDER}/{port}-{'authorities' if side.authorities else 'tls'}/ca.crt"
+
+
+def transport_in(pod: Mapping[str, Any]) -> Transport | None:
+    """The settings of a pod or a pod template; None if somebody has made them unrecognizable."""
+    spec, annotations = pod.get("spec") or {}, (pod.get("metadata") or {}).get("annotations") or {}
+    member: Mapping[str, Any] = next(
+        (one for one in spec.get("containers") or () if one.get("name") == names.CONTAINER), {}
+    )
+    flags = dict(arg.partition("=")[::2] for arg in member.get("args") or ())
+    secrets = {
+        one.get("name"): (one.get("secret") or {}).get("secretName") for one in spec.get("volumes") or ()
+    }
+    sides = []
+    for port, prefix in (("client", "--"), ("peer", "--peer-")):
+        urls = flags.get(f"--listen-{port}-urls", "")
+        secret = secrets.get(f"{port}-tls") if "https://" in urls else None
+        if secret is None and "http://" not in urls:
+            return None
+        is_client = port == "client"
+        side = Side(
+            secret=secret,
+            serves_plain="http://" in urls,
+            authorities=annotations.get(_authorities_annotation(port), ""),
+            checks_certificate=f"{prefix}client-cert-auth" in flags,
+            is_certificate_optional=is_client
+            and any(one["name"] == _OPTIONAL for one in member.get("env") or ()),
+            host_name=None if is_client else flags.get("--peer-cert-allowed-hostname"),
+            operator_secret=annotations.get(_OPERATOR_SECRET, secret) if is_client else None,
+        )
+        sides.append(side if secret else Side())
+    return Transport(
+        client=sides[0],
+        peer=sides[1],
+        has_client_tls=flags.get("--advertise-client-urls", "").startswith("https"),
+        has_peer_tls=flags.get("--initial-advertise-peer-urls", "").startswith("https"),
+    )

@@ -1,0 +1,49 @@
+"""How members serve their client port and their peer port. During a change, this differs from the spec."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+__all__ = ["ObservedTls", "Side", "Transport"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Side:
+    """The settings of one port. A pod must restart when they change."""
+
+    secret: str | None = None
+    """The Secret with the certificate; None without TLS."""
+    serves_plain: bool = True
+    authorities: str = ""
+    """While the port moves to another Secret: all authorities to trust, as PEM. Otherwise the Secret's."""
+    checks_certificate: bool = False
+    is_certificate_optional: bool = False
+    host_name: str | None = None
+    """The name that a peer's certificate must have."""
+    operator_secret: str | None = field(default=None, compare=False)
+
+    @property
+    def serves_tls(self) -> bool:
+        return self.secret is not None
+
+    @property
+    def serves_both(self) -> bool:
+        return self.serves_tls and self.serves_plain
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Transport:
+    client: Side = field(default_factory=Side)
+    peer: Side = field(default_factory=Side)
+    has_client_tls: bool = False
+    """Whether client URLs begin with https."""
+    has_peer_tls: bool = False
+    pending: str = ""
+    """What must happen before the next step; empty if this is what the spec asks for."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObservedTls:
+    authorities: Mapping[str, str] = field(default_factory=dict)
+    """The ca.crt of each Secret that the members use or are to use, if the operator may read it."""
+    missing: frozenset[str] = frozenset()
+    """Those of the Secrets that don't exist or lack a key."""
