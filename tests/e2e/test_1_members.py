@@ -152,7 +152,7 @@ def test_a_member_without_its_volume_is_replaced_by_a_new_one(
 @pytest.mark.nightly  # it only waits; tests/kvoperator/mistakes/test_members.py has the same case
 def test_a_longer_peer_url_replaces_neither_pod_nor_member(demo: Cluster, checked: None, timeline: Timeline):
     members, pods = demo.member_ids(), demo.pod_uids()
-    url = f"http://demo-2.demo-peers.{demo.kubernetes.namespace}.svc.cluster.local:2380"
+    url = f"https://demo-2.demo-peers.{demo.kubernetes.namespace}.svc.cluster.local:2380"
     with timeline.step("etcdctl member update with the pod's longer name, and 30 s"):
         demo.etcdctl("member", "update", members["demo-2"], f"--peer-urls={url}")
         time.sleep(30)

@@ -186,13 +186,13 @@ def test_a_name_that_services_cannot_have_is_refused(api_server: ApiServer, name
         pytest.param(
             {},
             {"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "b"}}},
-            "can't be turned on or off",
+            None,
             id="tls-turned-on",
         ),
         pytest.param(
             {"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "b"}}},
             {"tls": None},
-            "can't be turned on or off",
+            None,
             id="tls-turned-off",
         ),
         pytest.param(

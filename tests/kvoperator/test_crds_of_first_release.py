@@ -134,14 +134,6 @@ def test_a_rule_of_the_first_release_holds(server: ApiServer, spec: Json, is_val
 @pytest.mark.parametrize(
     ("before", "patch", "code"),
     [
-        ({"tls": {"mode": "Disabled"}}, {"tls": {"mode": "Secret", **SECRETS}}, 422),
-        ({}, {"tls": {"mode": "Secret", **SECRETS}}, 422),
-        ({"tls": {"mode": "Secret", **SECRETS}}, {"tls": None}, 422),
-        (
-            {"tls": {"mode": "Secret", **SECRETS}},
-            {"tls": {"mode": "Disabled", **dict.fromkeys(SECRETS)}},
-            422,
-        ),
         ({"tls": {"mode": "Secret", **SECRETS}}, {"tls": {"clientSecretName": "c"}}, 200),
         ({"tls": {"mode": "Disabled"}}, {"tls": None}, 200),
         ({}, {"tls": {"mode": "Disabled"}}, 200),

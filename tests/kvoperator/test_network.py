@@ -194,7 +194,9 @@ async def test_a_cluster_of_0_1_0_stays_closed_once_the_user_has_closed_it(remed
     assert (reach(world), reason(world)) == (CLOSED, "NamespacePolicies")
 
 
-async def test_a_policy_that_opens_the_peer_port_is_named() -> None:
+async def test_a_policy_that_opens_the_peer_port_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The peers of a new cluster have certificates, so the policies would not matter.
+    monkeypatch.setattr("kvoperator.cluster.observe.has_new_defaults", lambda *_: False)
     world = World(0)
     world.kube.put(NETWORK_POLICIES, policy("members", ingress=[{"from": [MEMBERS]}]))
     await world.settle()

@@ -42,7 +42,9 @@ from kvoperator.model.spec import parse_cluster_spec
         pytest.param(
             {"tls": {"cilent": {"secretName": "a"}}},
             "spec.tls.cilent",
-            "removed: the fields of spec.tls are client, clientAuth, operator, peer",
+            "removed: the fields of spec.tls are allowPlaintext, authorityGeneration, "
+            "authorityLifetimeSeconds, certificateLifetimeSeconds, client, clientAuth, issuerRef, managed, "
+            "operator, overlapSeconds, peer",
             id="misspelt-field",
         ),
         pytest.param(

@@ -108,9 +108,8 @@ class CertificateFiles:
 
 
 def _refuse_unknown_options(config: TlsConfig) -> None:
-    if config.is_certificate_optional:
-        raise CertificateError("--rpc=grpcio doesn't support --client-cert-optional")
     given = {
+        "--client-cert-optional": config.is_certificate_optional,
         # gRPC's core reads suites of TLS 1.2 from the environment when it is imported.
         "--cipher-suites": bool(config.cipher_suites)
         and all(name.startswith("TLS_") for name in config.cipher_suites),

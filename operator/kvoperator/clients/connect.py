@@ -13,6 +13,7 @@ from kvclient.tokens import Credentials
 from kvoperator.clients.kube import SECRETS, KubeApi
 from kvoperator.clients.member import MemberApi, MemberClient, client_context
 from kvoperator.errors import MemberError
+from kvoperator.manifests.tls import transport_of
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["ConnectMembers", "MemberConnector"]
@@ -38,7 +39,9 @@ class MemberConnector:
             MemberError: a Secret is missing, incomplete or invalid.
             KubeError: a Secret could not be read.
         """
-        directory = None if spec.tls is None else await self._files(namespace, spec.tls.operator_secret)
+        side, directory = transport_of(spec).client, None
+        if spec.has_tls and side.operator_secret is not None:
+            directory = await self._files(namespace, side.operator_secret, side.authorities)
         if spec.auth_secret is None:
             return MemberClient(directory)
         content = await self._content(namespace, spec.auth_secret, ("username", "password"))
@@ -60,8 +63,10 @@ class MemberConnector:
             raise MemberError(f"Secret {name} has no {' and no '.join(missing)}")
         return {key: base64.b64decode(data[key]) for key in keys}
 
-    async def _files(self, namespace: str, name: str) -> Path:
+    async def _files(self, namespace: str, name: str, more_authorities: str) -> Path:
         content = await self._content(namespace, name, _FILES)
+        if more_authorities:
+            content["ca.crt"] += f"\n{more_authorities}".encode()
         digest = hashlib.sha256(b"\0".join(content[file] for file in _FILES)).hexdigest()
         known = self._written.get((namespace, name))
         if known is not None and known[0] == digest:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
 from kvoperator.model.observed import (
     ClusterId,
@@ -85,6 +86,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_orphan="StatefulSet" not in owners,
         waiting_reason=reason,
         last_exit=container_exit(container),
+        transport=transport_in(pod),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # A policy may add a volume of this name to every pod, but hardly one with a claim.
@@ -200,7 +202,6 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
     claims = spec.get("volumeClaimTemplates") or [{}]
     claim = claims[0].get("spec") or {}
     template = (spec.get("template", {}).get("metadata") or {}).get("annotations") or {}
-    initial_cluster = template.get(names.ANNOTATION_INITIAL_CLUSTER)
     return ObservedWorkload(
         uid=metadata["uid"],
         resource_version=metadata["resourceVersion"],
@@ -215,7 +216,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         recovery_started_s=_recovery_started_s(spec.get("template", {}).get("spec", {})),
         detached_member=_detached_in(spec.get("template", {}).get("spec", {})),
         is_copied=_is_copied(template, metadata.get("namespace")),
-        has_tls="=https://" in initial_cluster if initial_cluster else None,
+        transport=transport_in(spec.get("template", {})),
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
         is_terminating="deletionTimestamp" in metadata,
         is_owned=is_controlled_by(stateful_set, owner_uid),

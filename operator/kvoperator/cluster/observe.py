@@ -25,6 +25,8 @@ from kvoperator.clients.kube import (
 )
 from kvoperator.clients.member import MemberReport
 from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workload_from
+from kvoperator.cluster.observe_tls import observe_tls
+from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.cluster.surroundings import limited_resources, own_account_name
 from kvoperator.errors import KubeRefusedError, OperatorError
 from kvoperator.model import names
@@ -129,6 +131,9 @@ async def observe(
 ) -> Observed:
     """What Kubernetes and the members know about the cluster."""
     observed = await observe_objects(kube, cluster, default_images, now_s)
+    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
+    observed = replace(observed, tls=await observe_tls(kube, spec, observed))
+    spec = replace(spec, transport=next_transport(spec, observed, now_s))
     report, problem = await _ask_members(connect, spec, observed)
     pods = [*observed.pod_labels, *member_labels(observed.name, spec.replicas, spec.pod.labels)]
     return replace(

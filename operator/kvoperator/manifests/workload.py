@@ -14,6 +14,7 @@ cluster.
 from dataclasses import dataclass
 from typing import Final
 
+from kvoperator.manifests import tls
 from kvoperator.manifests.additions import hashed_additions, with_additions
 from kvoperator.manifests.agent import AgentStorage, agent_container
 from kvoperator.manifests.images import node_image
@@ -24,6 +25,7 @@ from kvoperator.model.age import age_annotations
 from kvoperator.model.observed import Role
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.status import Images
+from kvoperator.model.transport import Side, Transport
 
 __all__ = [
     "STATE_EXISTING",
@@ -41,8 +43,6 @@ STATE_EXISTING: Final = "existing"
 _DATA_MOUNT: Final = "/var/lib/kvnode"
 # Not the volume's root, which may contain lost+found: an empty volume would not look empty.
 _DATA_DIR: Final = f"{_DATA_MOUNT}/data"
-_CLIENT_TLS: Final = "/etc/kvcluster/client-tls"
-_PEER_TLS: Final = "/etc/kvcluster/peer-tls"
 
 _TERMINATION_GRACE_S: Final = 30
 # A member replays its log before it serves. Half an hour is enough for a full volume on a slow disk.
@@ -75,6 +75,10 @@ class WorkloadInputs:
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
 
+    @property
+    def transport(self) -> Transport:
+        return tls.transport_of(self.spec, self.cluster)
+
 
 def cluster_token(namespace: str, cluster: str, uid: str) -> str:
     """The input for the cluster ID. The uid makes it unique, even if a KVCluster reuses a name."""
@@ -87,7 +91,7 @@ def initial_cluster(inputs: WorkloadInputs) -> str:
     pairs = [
         (
             names.pod_name(inputs.cluster, ordinal),
-            names.peer_url(inputs.cluster, inputs.namespace, ordinal, has_tls=inputs.spec.has_tls),
+            names.peer_url(inputs.cluster, inputs.namespace, ordinal, has_tls=inputs.transport.has_peer_tls),
         )
         for ordinal in range(count)
     ]
@@ -122,14 +126,7 @@ def spec_hash(spec: ClusterSpec, images: Images, restarted_at: str) -> str:
             ],
             "config": _config_args(spec),
             "maxRequestBytes": config.max_request_bytes,
-            "tls": None
-            if spec.tls is None
-            else [
-                spec.tls.client_secret,
-                spec.tls.peer_secret,
-                spec.tls.requires_client_certificate,
-                *([spec.tls.peer_host_name] if spec.tls.peer_host_name else []),
-            ],
+            "tls": tls.tls_hash_input(tls.transport_of(spec)),
             "restartedAt": restarted_at,
             **hashed_additions(spec),
         }
@@ -148,6 +145,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     pod_annotations = {
         **spec.pod.annotations,
         **age_annotations(spec.has_new_defaults),
+        **tls.tls_annotations(inputs.transport),
         names.ANNOTATION_SPEC_HASH: spec_hash(spec, inputs.images, inputs.restarted_at),
         names.ANNOTATION_INITIAL_CLUSTER: initial_cluster(inputs),
         names.ANNOTATION_INITIAL_STATE: inputs.initial_state,
@@ -214,9 +212,7 @@ def _pod_spec(inputs: WorkloadInputs) -> Manifest:
         "containers": [_member_container(inputs)],
         "volumes": [{"name": "tmp", "emptyDir": {}}],
     }
-    if spec.tls is not None:
-        for name, secret in (("client-tls", spec.tls.client_secret), ("peer-tls", spec.tls.peer_secret)):
-            pod["volumes"].append({"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}})
+    pod["volumes"].extend(tls.tls_volumes(inputs.transport))
     if inputs.restore is not None and inputs.initial_state == STATE_NEW:
         pod["initContainers"] = [_restore_container(inputs, inputs.restore)]
         pod["volumes"].extend(inputs.restore.volumes)
@@ -280,9 +276,7 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         {"name": "data", "mountPath": _DATA_MOUNT},
         {"name": "tmp", "mountPath": "/tmp"},
     ]
-    if spec.tls is not None:
-        mounts.append({"name": "client-tls", "mountPath": _CLIENT_TLS, "readOnly": True})
-        mounts.append({"name": "peer-tls", "mountPath": _PEER_TLS, "readOnly": True})
+    mounts.extend(tls.tls_mounts(inputs.transport))
     container: Manifest = {
         "name": names.CONTAINER,
         "image": node_image(spec.image, inputs.images.node),
@@ -304,6 +298,7 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         "readinessProbe": _probe("/readyz?exclude=linearizable_read", period_s=2, failures=3),
         "livenessProbe": _probe("/livez", period_s=10, failures=6),
     }
+    container["env"].extend(tls.tls_env(inputs.transport))
     if inputs.forced_member:
         # Not as a flag, because members of version 0.1.0 would refuse to start.
         container["env"].append(
@@ -331,17 +326,19 @@ def _probe(path: str, *, period_s: int, failures: int) -> Manifest:
 
 def _member_args(inputs: WorkloadInputs) -> list[str]:
     cluster, namespace, spec = inputs.cluster, inputs.namespace, inputs.spec
-    scheme = "https" if spec.has_tls else "http"
+    transport = inputs.transport
+    client_scheme = "https" if transport.has_client_tls else "http"
+    peer_scheme = "https" if transport.has_peer_tls else "http"
     host = f"$(POD_NAME).{names.headless_name(cluster)}.{namespace}.svc"
     args = [
         "--name=$(POD_NAME)",
         f"--data-dir={_DATA_DIR}",
-        f"--listen-client-urls={_listen_urls(inputs, scheme, names.CLIENT_PORT)}",
-        f"--advertise-client-urls={scheme}://{host}:{names.CLIENT_PORT}",
+        f"--listen-client-urls={_listen_urls(inputs.ip_families, transport.client, names.CLIENT_PORT)}",
+        f"--advertise-client-urls={client_scheme}://{host}:{names.CLIENT_PORT}",
         # On the peer port, [::] accepts IPv4 too.
-        f"--listen-peer-urls={_listen_urls(inputs, scheme, names.PEER_PORT).rpartition(',')[2]}",
-        f"--initial-advertise-peer-urls={scheme}://{host}:{names.PEER_PORT}",
-        f"--listen-metrics-urls={_listen_urls(inputs, 'http', names.METRICS_PORT)}",
+        f"--listen-peer-urls={_listen_urls((max(inputs.ip_families),), transport.peer, names.PEER_PORT)}",
+        f"--initial-advertise-peer-urls={peer_scheme}://{host}:{names.PEER_PORT}",
+        f"--listen-metrics-urls={_listen_urls(inputs.ip_families, Side(), names.METRICS_PORT)}",
         "--initial-cluster=$(INITIAL_CLUSTER)",
         "--initial-cluster-state=$(INITIAL_CLUSTER_STATE)",
         f"--initial-cluster-token={cluster_token(namespace, cluster, inputs.uid)}",
@@ -350,31 +347,16 @@ def _member_args(inputs: WorkloadInputs) -> list[str]:
     if inputs.forced_member:
         args.append(f"--force-new-cluster-member={inputs.forced_member}")
     args.extend(_config_args(spec))
-    if spec.tls is not None:
-        args.extend(
-            [
-                f"--cert-file={_CLIENT_TLS}/tls.crt",
-                f"--key-file={_CLIENT_TLS}/tls.key",
-                f"--peer-cert-file={_PEER_TLS}/tls.crt",
-                f"--peer-key-file={_PEER_TLS}/tls.key",
-                f"--peer-trusted-ca-file={_PEER_TLS}/ca.crt",
-                "--peer-client-cert-auth",
-                # All members share one certificate, which can't contain the addresses of their pods.
-                "--peer-skip-client-san-verification",
-            ]
-        )
-        if spec.tls.peer_host_name:
-            args.append(f"--peer-cert-allowed-hostname={spec.tls.peer_host_name}")
-        if spec.tls.requires_client_certificate:
-            # Both or neither: a member that has only the authority would also ask clients for a certificate.
-            args.extend([f"--trusted-ca-file={_CLIENT_TLS}/ca.crt", "--client-cert-auth"])
+    args.extend(tls.tls_args(transport))
     return args
 
 
-def _listen_urls(inputs: WorkloadInputs, scheme: str, port: int) -> str:
+def _listen_urls(families: tuple[str, ...], side: Side, port: int) -> str:
     """All addresses of the pod. Without IPv6 on the node, a member can't listen on [::]."""
     hosts = {"IPv4": "0.0.0.0", "IPv6": "[::]"}
-    return ",".join(f"{scheme}://{hosts[family]}:{port}" for family in sorted(inputs.ip_families))
+    return ",".join(
+        f"{scheme}://{hosts[family]}:{port}" for family in sorted(families) for scheme in tls.schemes(side)
+    )
 
 
 def _config_args(spec: ClusterSpec) -> list[str]:
@@ -399,7 +381,7 @@ def _config_args(spec: ClusterSpec) -> list[str]:
 
 
 def _restore_container(inputs: WorkloadInputs, storage: AgentStorage) -> Manifest:
-    url = names.peer_url(inputs.cluster, inputs.namespace, 0, has_tls=inputs.spec.has_tls)
+    url = names.peer_url(inputs.cluster, inputs.namespace, 0, has_tls=inputs.transport.has_peer_tls)
     args = [
         f"--source={storage.location}",
         f"--data-dir={_DATA_DIR}",
@@ -427,7 +409,7 @@ def _restore_container(inputs: WorkloadInputs, storage: AgentStorage) -> Manifes
 def _detach_container(inputs: WorkloadInputs) -> Manifest:
     ordinal = names.ordinal_of(inputs.cluster, inputs.detached_member)
     assert ordinal is not None
-    url = names.peer_url(inputs.cluster, inputs.namespace, ordinal, has_tls=inputs.spec.has_tls)
+    url = names.peer_url(inputs.cluster, inputs.namespace, ordinal, has_tls=inputs.transport.has_peer_tls)
     container = agent_container(
         name=names.DETACH_CONTAINER,
         image=inputs.images.agent,

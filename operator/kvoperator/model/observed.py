@@ -11,6 +11,7 @@ from typing import NewType
 
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.status import Images, PreviousStatus
+from kvoperator.model.transport import ObservedTls, Transport
 from kvoperator.model.upgrade import UpgradeFacts
 
 __all__ = [
@@ -95,6 +96,7 @@ class ObservedPod:
     waiting_reason: str | None = None
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None
+    transport: Transport | None = None
     restarted_at: str | None = None
     """The time of the `kubectl rollout restart` in effect when the pod was created."""
     forced_member: str = ""
@@ -170,8 +172,8 @@ class ObservedWorkload:
     """While a copy is detached, the only member that the pod template allows to start."""
     is_copied: bool = False
     """The pod template was made for another namespace."""
-    has_tls: bool | None = None
-    """Whether the members use TLS. None if the StatefulSet doesn't show it."""
+    transport: Transport | None = None
+    """The TLS settings in the pod template."""
     restarted_at: str | None = None
     """The time of the last `kubectl rollout restart`."""
     is_terminating: bool = False
@@ -269,6 +271,7 @@ class Observed:
     """Why the members could not be asked or did not answer, such as a missing Secret."""
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
+    tls: ObservedTls = field(default_factory=ObservedTls)
     shares_authority: bool | None = False
     """The same authority signs the certificates of clients and of peers. None if the operator can't tell."""
 

@@ -19,6 +19,7 @@ from kvoperator.model.quantity import duration_text, parse_quantity
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.service import ServiceSpec, read_service
 from kvoperator.model.tls import TlsSpec, read_tls
+from kvoperator.model.transport import Transport
 from kvoperator.model.upgrade import UpgradeSpec, read_upgrade_spec
 from kvoperator.model.v1alpha1 import with_new_names
 
@@ -177,10 +178,13 @@ class ClusterSpec:
     progress_deadline_s: float = DEFAULT_PROGRESS_DEADLINE_S
     has_new_defaults: bool = False
     """Not a field of the resource: the planner copies it from what it has observed."""
+    transport: Transport | None = None
+    """Not a field either: the step that a change of TLS has reached."""
 
     @property
     def has_tls(self) -> bool:
-        return self.tls is not None
+        """Whether client URLs begin with https."""
+        return self.tls is not None if self.transport is None else self.transport.has_client_tls
 
     @property
     def storage_bytes(self) -> int:

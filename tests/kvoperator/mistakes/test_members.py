@@ -17,9 +17,9 @@ from kvtest.operator.world import NAMESPACE, Member, World
 @pytest.mark.parametrize(
     "url",
     [
-        "http://demo-{}.demo-peers.apps.svc.cluster.local:2380",
-        "http://demo-{}.demo-peers:2380",
-        "http://10.0.0.{}:2380",
+        "https://demo-{}.demo-peers.apps.svc.cluster.local:2380",
+        "https://demo-{}.demo-peers:2380",
+        "https://10.0.0.{}:2380",
     ],
 )
 async def test_a_changed_peer_url_costs_no_member_its_pod_or_volume(
@@ -40,7 +40,7 @@ async def test_a_member_with_a_wrong_peer_url_that_lost_its_volume_is_replaced()
     world = await settled()
     before = identities(world)
     assert world.cluster is not None
-    world.cluster.members[before["data-demo-1"]].peer_url = "http://10.0.0.1:2380"
+    world.cluster.members[before["data-demo-1"]].peer_url = "https://10.0.0.1:2380"
     claim, pod = world.kube.find(CLAIMS, NAMESPACE, "data-demo-1"), world.kube.find(PODS, NAMESPACE, "demo-1")
     assert claim is not None
     assert pod is not None

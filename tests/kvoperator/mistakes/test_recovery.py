@@ -172,7 +172,7 @@ async def test_members_that_were_given_up_stay_away_if_the_kvcluster_is_created_
 
 async def test_a_learner_added_by_hand_does_not_end_a_recovery() -> None:
     world = await half_recovered()
-    world.add_learner(names.peer_url(NAME, NAMESPACE, 3, has_tls=False))
+    world.add_learner(names.peer_url(NAME, NAMESPACE, 3, has_tls=True))
     await turns(world, 2)
     assert world.status()["operation"]["type"] == "Recover"
     await recover(Administrator(world))

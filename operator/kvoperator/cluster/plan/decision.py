@@ -7,6 +7,7 @@ from typing import Final
 from kvoperator.cluster.plan.changes import Attempts, change_of
 from kvoperator.cluster.plan.view import ClusterView
 from kvoperator.manifests.metadata import Manifest
+from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.actions import Action
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
@@ -120,7 +121,13 @@ class Context:
         )
 
     def peer_url(self, ordinal: int) -> str:
-        return names.peer_url(self.observed.name, self.observed.namespace, ordinal, has_tls=self.spec.has_tls)
+        transport, pod = transport_of(self.spec), self.observed.pod(ordinal)
+        member = self.view.by_ordinal.get(ordinal)
+        is_joining = member is None or not member.has_started
+        if is_joining and pod is not None and pod.transport is not None and pod.transport.peer.serves_both:
+            transport = pod.transport  # it finds itself in the member list by the URL in its flags
+        observed = self.observed
+        return names.peer_url(observed.name, observed.namespace, ordinal, has_tls=transport.has_peer_tls)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,6 +19,7 @@ from kvoperator.cluster.plan import (
     membership,
     origin,
     ownership,
+    peer_urls,
     pods,
     recovery,
     repair,
@@ -39,6 +40,7 @@ from kvoperator.cluster.plan.decision import (
 )
 from kvoperator.cluster.plan.defaults import with_defaults
 from kvoperator.cluster.plan.report import report
+from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.cluster.plan.view import view_of
 from kvoperator.cluster.plan.workload import apply_workload
 from kvoperator.manifests.agent import storage_of
@@ -47,7 +49,6 @@ from kvoperator.model import names
 from kvoperator.model.actions import Action, BriefAction
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ChildKind, Observed
-from kvoperator.model.reading import SpecError
 from kvoperator.model.snapshot import file_of_uri
 from kvoperator.model.spec import ClusterSpec, S3Object, VolumeFile
 from kvoperator.model.status import ClusterStatus
@@ -137,6 +138,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     # Members that lost their data come next: the quorum can't rely on them.
     repair.take_replace_request,
     repair.correct_peer_url,
+    peer_urls.change_scheme,
     repair.repair,
     # Finish with the current learner before adding or removing other members.
     membership.promote_learner,
@@ -148,6 +150,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     upgrade.prepare,
     rollout.roll_out,
     upgrade.conclude,
+    peer_urls.wait_for_next_step,
     _mark_homes,
 )
 
@@ -231,10 +234,7 @@ def context_of(
     """
     spec = with_defaults(spec, observed)
     workload = observed.workload
-    if workload is not None and workload.has_tls not in (None, spec.has_tls):
-        # The members' URLs begin with http or https, and the members know each other by them.
-        bound = "as it was when the cluster was created; restore a snapshot into a new cluster to change it"
-        raise SpecError("spec.tls", "set" if spec.has_tls else "not set", bound)
+    spec = replace(spec, transport=next_transport(spec, observed, now_s))
     if origin.is_copy(observed):
         observed = origin.without_original(observed)
     else:

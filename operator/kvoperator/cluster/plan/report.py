@@ -16,6 +16,7 @@ from kvoperator.cluster.plan.repair import faults
 from kvoperator.cluster.plan.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.view import Health
 from kvoperator.manifests.images import version_of
+from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.conditions import (
     MAX_MESSAGE_LENGTH,
@@ -464,7 +465,7 @@ def _peers_protected(context: Context) -> Condition:
     """Whether only members can reach the peer port: a peer can write anything to the log."""
     spec, generation = context.spec, context.observed.generation
     kind = ConditionType.PEERS_PROTECTED
-    if spec.tls is None:
+    if transport_of(spec).peer.serves_plain:
         problem = peer_port_problem(spec, context.observed)
         if not problem:
             return condition(
@@ -476,10 +477,10 @@ def _peers_protected(context: Context) -> Condition:
             )
         message = f"anyone who can connect to the peer port can write anything: {problem}"
         return condition(kind, False, Reason.OPEN, message, generation=generation)
-    if context.observed.shares_authority is None:
+    if spec.tls is not None and context.observed.shares_authority is None:
         message = f"the operator may not read {spec.tls.client_secret} and {spec.tls.peer_secret}"
         return condition(kind, ConditionStatus.UNKNOWN, Reason.UNREADABLE, message, generation=generation)
-    if context.observed.shares_authority:
+    if spec.tls is not None and context.observed.shares_authority:
         message = (
             f"any client's certificate opens the peer port, because {spec.tls.client_secret} and "
             f"{spec.tls.peer_secret} have the same authority. Use two authorities, or set "

@@ -16,6 +16,11 @@ def apply_workload(context: Context) -> Decision | None:
     for kind in _needed_by_pods(context):
         if kind not in observed.children:
             return wait(f"applying {kind}: missing")  # the lane `children` creates it
+    tls = context.spec.tls
+    is_issued_here = tls is None or (tls.managed is not None and tls.managed.issuer is None)
+    if observed.workload is None and not observed.pods and is_issued_here and observed.tls.missing:
+        # The kubelet would retry the mount with growing delays.
+        return wait(f"waiting for the certificate in Secret {min(observed.tls.missing)}")
     if observed.workload is not None and observed.workload.is_terminating:
         return wait("the StatefulSet is being deleted")
     action = correction(ChildKind.STATEFUL_SET, context.wanted_workload, observed)

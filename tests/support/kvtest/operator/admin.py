@@ -287,7 +287,7 @@ class Administrator:
         """Add a member that nobody starts, at a pod's address or elsewhere."""
         members, voters = self._members(), self.world.voters()
         ordinal = self.random.choice([1, 3, 9])
-        url = names.peer_url(NAME, NAMESPACE, ordinal, has_tls=False)
+        url = names.peer_url(NAME, NAMESPACE, ordinal, has_tls=True)
         if not members or any(one.is_learner or one.peer_url == url for one in members):
             return ""
         is_voter = self.random.random() < 0.3

@@ -560,9 +560,11 @@ class World:
         self.processes[pod["metadata"]["uid"]] = Process(member_id=member_id, claim_uid=claim_uid)
 
     def _peer_url(self, pod_name: str) -> str:
-        ordinal = names.ordinal_of(NAME, pod_name)
+        """The URL in the pod's flags."""
+        ordinal, pod = names.ordinal_of(NAME, pod_name), self.kube.find(PODS, NAMESPACE, pod_name)
         assert ordinal is not None
-        return names.peer_url(NAME, NAMESPACE, ordinal, has_tls=False)
+        known = pod["metadata"]["annotations"].get(names.ANNOTATION_INITIAL_CLUSTER, "") if pod else ""
+        return names.peer_url(NAME, NAMESPACE, ordinal, has_tls="=https:" in known)
 
     # -- controllers -----------------------------------------------------------
 
@@ -965,7 +967,7 @@ class World:
     def describe(self) -> str:
         members = self.cluster.members.values() if self.cluster else ()
         return (
-            f"members {[(hex(one.id), one.peer_url[7:13], one.is_learner, one.name) for one in members]}, "
+            f"members {[(hex(one.id), one.peer_url[:14], one.is_learner, one.name) for one in members]}, "
             f"running {[hex(one) for one in sorted(self.running_ids())]}, status {self.status()}"
         )
 
