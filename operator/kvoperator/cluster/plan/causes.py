@@ -52,7 +52,7 @@ _VAGUE: Final = frozenset(
 )
 """These say what doesn't happen, but not why."""
 _PATIENCE_S: Final = 10.0
-"""A new pod normally waits some seconds for its volume and its Secrets."""
+"""A new pod normally waits some seconds for its volume and its Secrets, and may need two tries to join."""
 _NO_SECRET: Final = re.compile(r'secrets? "[^"]+" not found|^Secret .* (does not exist|has no )')
 
 
@@ -147,11 +147,11 @@ def _of_pod(pod: ObservedPod, now_s: float) -> Cause | None:
         return Cause.INIT_FAILED
     if re.search("(Create|Run)Container(Config)?Error", f"{waiting} {message}"):
         return Cause.CONTAINER_FAILED
+    if now_s - pod.created_s < _PATIENCE_S:
+        return None
     # With one of its own exit codes, a member asks to be replaced.
     if ended is not None and ended.code not in (0, *ExitCode):
         return Cause.OUT_OF_MEMORY if "OOMKilled" in ended.message else Cause.CRASH_LOOP
-    if now_s - pod.created_s < _PATIENCE_S:
-        return None
     if waiting == "Unschedulable":
         return Cause.VOLUME_PENDING if "unbound immediate" in message else Cause.UNSCHEDULABLE
     if _NO_SECRET.search(message):
