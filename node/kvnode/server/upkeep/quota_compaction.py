@@ -1,0 +1,157 @@
+"""Keeps history from filling the quota: ``--quota-compaction``.
+
+Each member watches its own size, because the sizes of the files differ.  Space comes back some time after a
+compaction, so a write that doesn't fit waits for it.  It is refused only if there is nothing left to free.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from kvnode.apply.commands import CommandKind
+from kvnode.auth.caller import MEMBER, Caller
+from kvnode.config.node import NodeConfig
+from kvnode.mvcc.errors import CompactedError
+from kvnode.pb.rpc_pb2 import CompactionRequest
+from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.state import State
+from kvnode.server.errors import RequestTimeoutError
+from kvnode.server.polling import wait_until
+from kvnode.server.stats import MemberStats
+from kvnode.server.upkeep.disk import REWRITE_BYTES, Disk
+
+__all__ = ["QuotaCompaction"]
+
+LOOK_S: Final = 0.1
+#: Make room above this part of the quota.  The rest is for the writes that arrive meanwhile.
+NEAR_PART: Final = 0.7
+#: Rewrite the state if the files exceed the records by this part of the quota.
+GARBAGE_PART: Final = 0.15
+
+log = logging.getLogger(__name__)
+
+
+class _Write(NamedTuple):
+    kind: CommandKind
+    payload: bytes
+    done: Callable[[Any], None]
+    caller: Caller | None
+
+
+class QuotaCompaction:
+    """Makes room in one member's quota."""
+
+    def __init__(
+        self, config: NodeConfig, consensus: Consensus, state: State, disk: Disk, stats: MemberStats
+    ) -> None:
+        self._config = config
+        self._consensus = consensus
+        self._state = state
+        self._disk = disk
+        self._stats = stats
+        self._quota_bytes = (config.quota_backend_bytes or 0) if config.quota_compaction else 0
+        #: The writes that wait for room, oldest first, each with the timer of its timeout.
+        self._waiting: dict[object, tuple[_Write, asyncio.TimerHandle]] = {}
+        #: The revision to which the state was compacted when it was last rewritten.
+        self._rewritten_revision = 0
+
+    def over_quota(
+        self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
+    ) -> None:
+        """Take a write that doesn't fit into the quota."""
+        if not self._quota_bytes or self._state.applier.alarms.has_no_space:
+            self._disk.over_quota(done)
+            return
+        key = object()
+        timer = asyncio.get_running_loop().call_later(self._config.request_timeout_s, self._time_out, key)
+        self._waiting[key] = _Write(kind, payload, done, caller), timer
+
+    def _time_out(self, key: object) -> None:
+        write, _ = self._waiting.pop(key)
+        write.done(RequestTimeoutError())
+
+    async def keep_room(self) -> None:
+        """Make room whenever the quota nears."""
+        state, quota_bytes = self._state, self._quota_bytes
+        usual_bytes = near_bytes = quota_bytes * NEAR_PART
+        while quota_bytes:
+            is_urgent = bool(self._waiting) or state.applier.alarms.has_no_space
+            has_worked = False
+            if self._waiting or state.used_bytes >= (usual_bytes if is_urgent else near_bytes):
+                has_worked = await self._make_room(is_urgent=is_urgent)
+                near_bytes = math.inf
+            # If the current values take most of the quota, don't try again after each few writes.
+            near_bytes = max(usual_bytes, min(near_bytes, (3 * state.used_bytes + quota_bytes) / 4))
+            self._release(may_wait=has_worked or not is_urgent)
+            await asyncio.sleep(0 if has_worked and self._waiting else LOOK_S)
+
+    def _release(self, *, may_wait: bool) -> None:
+        """Pass on the waiting writes that fit now.  Refuse the others, unless they may wait."""
+        loop = asyncio.get_running_loop()
+        for key, (write, timer) in list(self._waiting.items()):
+            if self._state.has_room_for(write.kind, write.payload):
+                loop.call_soon(self._consensus.propose, *write)
+            elif may_wait:
+                continue
+            else:
+                loop.call_soon(self._disk.over_quota, write.done)
+            timer.cancel()
+            del self._waiting[key]
+
+    async def _make_room(self, *, is_urgent: bool) -> bool:
+        """Free garbage, or else the older half of the history.  Return False if there was neither."""
+        state = self._state
+        await self._wait_for_others()
+        # A client's compaction, or that of another member, may have been enough.
+        if await self._rewrite(self._quota_bytes * GARBAGE_PART):
+            return True
+        if not self._waiting and state.used_bytes < self._quota_bytes * NEAR_PART:
+            return True
+        has_compacted = await self._compact()
+        if has_compacted:
+            await self._wait_for_others()
+            await state.free_space()
+        is_last_way = is_urgent and not has_compacted
+        return await self._rewrite(0 if is_last_way else self._quota_bytes * GARBAGE_PART) or has_compacted
+
+    async def _wait_for_others(self) -> None:
+        state, stats = self._state, self._stats
+        await wait_until(lambda: not (state.applier.store.is_compacting or stats.is_defragmenting), math.inf)
+
+    async def _compact(self) -> bool:
+        store, used_bytes = self._state.applier.store, self._state.used_bytes
+        oldest, current = max(store.compact_revision, 1), store.current_revision
+        target = min((oldest + current + 1) // 2, current - self._config.quota_compaction_min_revisions)
+        if target <= oldest or self._state.is_learner:
+            return False
+        request = CompactionRequest(revision=target)
+        try:
+            await self._consensus.propose_and_wait(CommandKind.COMPACT, request.SerializeToString(), MEMBER)
+        except CompactedError:
+            return True  # another member was faster
+        self._stats.quota_compactions += 1
+        log.warning(
+            "the data takes %d of the quota's %d bytes: compacted the history before revision %d, and kept"
+            " %d revisions (--quota-compaction)",
+            used_bytes,
+            self._quota_bytes,
+            target,
+            current - target,
+        )
+        return True
+
+    async def _rewrite(self, least_bytes: float) -> bool:
+        """Rewrite the state if compactions may have left that much garbage.  Return whether it did."""
+        state, store = self._state, self._state.applier.store
+        state.forget_size()
+        if (
+            store.compacted_revision <= self._rewritten_revision
+            or state.db_size_bytes - store.retained_bytes <= least_bytes
+            or self._stats.disk_free_bytes <= min(state.db_size_bytes, REWRITE_BYTES)
+        ):
+            return False
+        self._rewritten_revision = store.compacted_revision
+        await state.defragment()
+        return True
