@@ -141,7 +141,7 @@ def test_pods_meet_the_restricted_pod_security_standard(pod: dict[str, Any]) -> 
         assert security["allowPrivilegeEscalation"] is False
         assert security["readOnlyRootFilesystem"] is True
         assert security["capabilities"] == {"drop": ["ALL"]}
-    allowed = {"emptyDir", "secret", "persistentVolumeClaim"}
+    allowed = {"emptyDir", "secret", "projected", "downwardAPI", "persistentVolumeClaim"}
     assert all(set(volume) - {"name"} <= allowed for volume in pod["volumes"])
 
 

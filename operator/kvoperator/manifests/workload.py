@@ -18,10 +18,12 @@ from kvoperator.manifests import tls
 from kvoperator.manifests.additions import hashed_additions, with_additions
 from kvoperator.manifests.agent import AgentStorage, agent_container
 from kvoperator.manifests.images import node_image
+from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
 from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
 from kvoperator.model.age import age_annotations
+from kvoperator.model.auth import login_secret_name
 from kvoperator.model.observed import Role
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.status import Images
@@ -143,6 +145,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
         names.LABEL_ROLE: Role.VOTER.value,
     }
     pod_annotations = {
+        **DEFAULT_CONTAINER,
         **spec.pod.annotations,
         **age_annotations(spec.has_new_defaults),
         **tls.tls_annotations(inputs.transport),
@@ -213,6 +216,8 @@ def _pod_spec(inputs: WorkloadInputs) -> Manifest:
         "volumes": [{"name": "tmp", "emptyDir": {}}],
     }
     pod["volumes"].extend(tls.tls_volumes(inputs.transport))
+    login_secret = spec.auth_secret or login_secret_name(inputs.cluster)
+    add_kvctl_access(pod, _host(inputs), inputs.transport, login_secret)
     if inputs.restore is not None and inputs.initial_state == STATE_NEW:
         pod["initContainers"] = [_restore_container(inputs, inputs.restore)]
         pod["volumes"].extend(inputs.restore.volumes)
@@ -324,12 +329,16 @@ def _probe(path: str, *, period_s: int, failures: int) -> Manifest:
     }
 
 
+def _host(inputs: WorkloadInputs) -> str:
+    return f"$(POD_NAME).{names.headless_name(inputs.cluster)}.{inputs.namespace}.svc"
+
+
 def _member_args(inputs: WorkloadInputs) -> list[str]:
     cluster, namespace, spec = inputs.cluster, inputs.namespace, inputs.spec
     transport = inputs.transport
     client_scheme = "https" if transport.has_client_tls else "http"
     peer_scheme = "https" if transport.has_peer_tls else "http"
-    host = f"$(POD_NAME).{names.headless_name(cluster)}.{namespace}.svc"
+    host = _host(inputs)
     args = [
         "--name=$(POD_NAME)",
         f"--data-dir={_DATA_DIR}",

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: ca1641ee593072fa
+    kvcluster.dev/applied-hash: 3039c4140005415d
 spec:
   replicas: 5
   serviceName: demo-peers
@@ -45,6 +45,7 @@ spec:
         app.kubernetes.io/managed-by: kvoperator
         kvcluster.dev/role: voter
       annotations:
+        kubectl.kubernetes.io/default-container: kvnode
         note: kept
         kvcluster.dev/spec-hash: 9564024e7436a052
         kvcluster.dev/initial-cluster: demo-0=https://demo-0.demo-peers.apps.svc:2380,demo-1=https://demo-1.demo-peers.apps.svc:2380,demo-2=https://demo-2.demo-peers.apps.svc:2380,demo-3=https://demo-3.demo-peers.apps.svc:2380,demo-4=https://demo-4.demo-peers.apps.svc:2380,demo-5=https://demo-5.demo-peers.apps.svc:2380,demo-6=https://demo-6.demo-peers.apps.svc:2380
@@ -122,6 +123,8 @@ spec:
               fieldPath: metadata.namespace
         - name: ETCD_PEER_DOMAIN
           value: demo-peers.$(POD_NAMESPACE).svc
+        - name: KVCTL_ENDPOINTS
+          value: https://$(POD_NAME).demo-peers.apps.svc:2379
         ports:
         - name: client
           containerPort: 2379
@@ -150,6 +153,9 @@ spec:
           readOnly: true
         - name: peer-tls
           mountPath: /etc/kvcluster/peer-tls
+          readOnly: true
+        - name: kvctl-tls
+          mountPath: /etc/kvcluster/client
           readOnly: true
         startupProbe:
           httpGet:
@@ -193,6 +199,28 @@ spec:
         secret:
           secretName: demo-peer
           defaultMode: 288
+      - name: kvctl-tls
+        projected:
+          defaultMode: 288
+          sources:
+          - secret:
+              name: demo-root-applied
+              optional: true
+              items:
+              - key: username
+                path: username
+              - key: password
+                path: password
+          - secret:
+              name: demo-client
+              optional: true
+              items:
+              - key: ca.crt
+                path: ca.crt
+              - key: tls.crt
+                path: tls.crt
+              - key: tls.key
+                path: tls.key
       imagePullSecrets:
       - name: pull
       nodeSelector:

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: b0147894d5a0beab
+    kvcluster.dev/applied-hash: 4e110126451e9ff3
 spec:
   replicas: 1
   serviceName: demo-peers
@@ -44,6 +44,7 @@ spec:
         app.kubernetes.io/managed-by: kvoperator
         kvcluster.dev/role: voter
       annotations:
+        kubectl.kubernetes.io/default-container: kvnode
         kvcluster.dev/spec-hash: c9295562deb51ab2
         kvcluster.dev/initial-cluster: demo-0=http://demo-0.demo-peers.apps.svc:2380
         kvcluster.dev/initial-cluster-state: new
@@ -125,6 +126,9 @@ spec:
           mountPath: /var/lib/kvnode
         - name: tmp
           mountPath: /tmp
+        - name: kvctl-tls
+          mountPath: /etc/kvcluster/client
+          readOnly: true
         startupProbe:
           httpGet:
             path: /livez
@@ -152,6 +156,18 @@ spec:
       volumes:
       - name: tmp
         emptyDir: {}
+      - name: kvctl-tls
+        projected:
+          defaultMode: 288
+          sources:
+          - secret:
+              name: demo-root-applied
+              optional: true
+              items:
+              - key: username
+                path: username
+              - key: password
+                path: password
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

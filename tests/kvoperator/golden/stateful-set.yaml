@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 344b7bf4d342ca6f
+    kvcluster.dev/applied-hash: 1d0a547885eb037f
 spec:
   replicas: 3
   serviceName: demo-peers
@@ -44,6 +44,7 @@ spec:
         app.kubernetes.io/managed-by: kvoperator
         kvcluster.dev/role: voter
       annotations:
+        kubectl.kubernetes.io/default-container: kvnode
         kvcluster.dev/spec-hash: c9295562deb51ab2
         kvcluster.dev/initial-cluster: demo-0=http://demo-0.demo-peers.apps.svc:2380,demo-1=http://demo-1.demo-peers.apps.svc:2380,demo-2=http://demo-2.demo-peers.apps.svc:2380,demo-3=http://demo-3.demo-peers.apps.svc:2380,demo-4=http://demo-4.demo-peers.apps.svc:2380,demo-5=http://demo-5.demo-peers.apps.svc:2380,demo-6=http://demo-6.demo-peers.apps.svc:2380
         kvcluster.dev/initial-cluster-state: existing
@@ -125,6 +126,9 @@ spec:
           mountPath: /var/lib/kvnode
         - name: tmp
           mountPath: /tmp
+        - name: kvctl-tls
+          mountPath: /etc/kvcluster/client
+          readOnly: true
         startupProbe:
           httpGet:
             path: /livez
@@ -152,6 +156,18 @@ spec:
       volumes:
       - name: tmp
         emptyDir: {}
+      - name: kvctl-tls
+        projected:
+          defaultMode: 288
+          sources:
+          - secret:
+              name: demo-root-applied
+              optional: true
+              items:
+              - key: username
+                path: username
+              - key: password
+                path: password
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

@@ -1,0 +1,39 @@
+"""What ``kubectl exec demo-0 -- kvctl status`` needs in a member's pod: the operator's own way in.
+
+None of this is part of the spec's hash, so existing pods get it at their next restart.
+"""
+
+from typing import Final
+
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.model import names
+from kvoperator.model.transport import Transport
+
+__all__ = ["DEFAULT_CONTAINER", "add_kvctl_access"]
+
+DEFAULT_CONTAINER: Final = {"kubectl.kubernetes.io/default-container": names.CONTAINER}
+"""Without this annotation, kubectl takes the first container, which may be an injected sidecar."""
+
+_VOLUME: Final = "kvctl-tls"  # users' own volumes may not end in -tls
+_FOLDER: Final = "/etc/kvcluster/client"
+
+
+def add_kvctl_access(pod: Manifest, host: str, transport: Transport, login_secret: str) -> None:
+    """Mount the certificate and the password where kvctl looks for them.
+
+    Both are optional: a member must start without them, and authentication is turned on without a restart.
+    """
+    member, client = pod["containers"][0], transport.client
+    sources = [_source(login_secret, "username", "password")]
+    if client.serves_tls:
+        sources.append(_source(client.operator_secret or client.secret, "ca.crt", "tls.crt", "tls.key"))
+        # Not localhost, which a user's own certificate may lack.
+        member["env"].append({"name": "KVCTL_ENDPOINTS", "value": f"https://{host}:{names.CLIENT_PORT}"})
+    pod["volumes"].append({"name": _VOLUME, "projected": {"defaultMode": 0o440, "sources": sources}})
+    member["volumeMounts"].append({"name": _VOLUME, "mountPath": _FOLDER, "readOnly": True})
+
+
+def _source(secret: str | None, *keys: str) -> Manifest:
+    return {
+        "secret": {"name": secret, "optional": True, "items": [{"key": key, "path": key} for key in keys]}
+    }
