@@ -1,6 +1,6 @@
 {{/*
 The operator's rights in each namespace that it serves. It has only those that it needs: for example, it may not delete
-Services or Jobs, because Kubernetes deletes them together with their owner.
+Services, because Kubernetes deletes them together with their owner. It deletes a Job only if a sidecar keeps it running.
 */}}
 {{- define "kvcluster.rules" -}}
 - apiGroups: [kvcluster.dev]
@@ -34,7 +34,10 @@ Services or Jobs, because Kubernetes deletes them together with their owner.
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [batch]
   resources: [jobs]
-  verbs: [get, list, watch, create]
+  verbs: [get, list, watch, create, delete]
+- apiGroups: [""]
+  resources: [limitranges]
+  verbs: [list]
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, delete]

@@ -221,6 +221,8 @@ def _pod_spec(inputs: WorkloadInputs) -> Manifest:
     if inputs.restore is not None and inputs.initial_state == STATE_NEW:
         pod["initContainers"] = [_restore_container(inputs, inputs.restore)]
         pod["volumes"].extend(inputs.restore.volumes)
+        if spec.restore is not None and spec.restore.service_account:
+            pod["serviceAccountName"] = spec.restore.service_account
     if inputs.detached_member:
         pod["initContainers"] = [_detach_container(inputs)]
     if spec.image.pull_secrets:
@@ -400,6 +402,8 @@ def _restore_container(inputs: WorkloadInputs, storage: AgentStorage) -> Manifes
         f"--initial-advertise-peer-urls={url}",
         *storage.args,
     ]
+    if inputs.spec.restore is not None and inputs.spec.restore.bump_revision:
+        args.append(f"--bump-revision={inputs.spec.restore.bump_revision}")
     if inputs.restore_sha256:
         args.append(f"--sha256={inputs.restore_sha256}")
     return agent_container(

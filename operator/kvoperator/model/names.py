@@ -73,7 +73,9 @@ LABEL_CLUSTER_UID: Final = f"{GROUP}/cluster-uid"
 LABEL_ROLE: Final = f"{GROUP}/role"
 LABEL_SNAPSHOT: Final = f"{GROUP}/snapshot"
 
-OPERATED_LABELS: Final = {"app.kubernetes.io/name": ("kvcluster", "kvcluster-snapshot")}
+SNAPSHOT_APP: Final = "kvcluster-snapshot"
+"""The label app.kubernetes.io/name of a snapshot's Job and its pods."""
+OPERATED_LABELS: Final = {"app.kubernetes.io/name": ("kvcluster", SNAPSHOT_APP)}
 """Every object that the operator creates has this label with one of these values, and so do their pods."""
 
 ANNOTATION_SPEC_HASH: Final = f"{GROUP}/spec-hash"
@@ -100,6 +102,7 @@ ANNOTATION_RECOVER_FROM: Final = f"{GROUP}/recover-from"
 ANNOTATION_REPLACE_MEMBER: Final = f"{GROUP}/replace-member"
 ANNOTATION_RESTARTED_AT: Final = f"{GROUP}/restartedAt"
 
+BACKUP_KEY: Final = "KV_BACKUP_KEY"
 AUTH_USER: Final = "KVOPERATOR_AUTH_USER"
 AUTH_PASSWORD: Final = "KVOPERATOR_AUTH_PASSWORD"
 """Environment variables that give the agent its user name and password."""

@@ -14,6 +14,7 @@ from typing import Final
 from kvoperator.model.auth import read_login_secret, read_root_secret
 from kvoperator.model.history import QuotaCompaction, read_quota_compaction
 from kvoperator.model.network import AllowList, read_allow_list
+from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
 from kvoperator.model.pod_extras import PodExtras, read_pod_extras
 from kvoperator.model.quantity import duration_text, parse_quantity
 from kvoperator.model.reading import Reader, SpecError
@@ -39,6 +40,8 @@ __all__ = [
     "TlsSpec",
     "VolumeFile",
     "parse_cluster_spec",
+    "read_pod",
+    "read_resources",
     "read_s3_bucket",
 ]
 
@@ -117,36 +120,6 @@ class PodAdditions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class S3Bucket:
-    name: str
-    endpoint: str | None = None
-    region: str | None = None
-    credentials_secret: str | None = None
-    addressing_style: str = "Auto"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class S3Object:
-    bucket: S3Bucket
-    key: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeFile:
-    claim_name: str
-    path: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RestoreSpec:
-    """Exactly one of ``snapshot_name`` and ``source`` is set."""
-
-    snapshot_name: str | None = None
-    source: S3Object | VolumeFile | None = None
-    sha256: str | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSpec:
     replicas: int = 3
     image: ImageSpec = field(default_factory=ImageSpec)
@@ -211,9 +184,9 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         storage_class=storage.text("storageClassName"),
         when_deleted=Retention(retention.choice("whenDeleted", Retention, Retention.RETAIN)),
         when_scaled=Retention(retention.choice("whenScaled", Retention, Retention.DELETE)),
-        resources=_resources(reader.section("resources")),
+        resources=read_resources(reader.section("resources")),
         anti_affinity=AntiAffinity(reader.choice("antiAffinity", AntiAffinity, AntiAffinity.PREFERRED)),
-        pod=_pod(reader.section("podTemplate")),
+        pod=read_pod(reader.section("podTemplate")),
         config=_config(reader.section("config"), storage),
         tls=read_tls(reader.section("tls"), cluster) if reader.has("tls") else None,
         closes_peer_port=reader.section("networkPolicy").boolean("enabled", True),
@@ -221,7 +194,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         allow_list=read_allow_list(reader.section("networkPolicy")),
         auth_secret=read_login_secret(reader.section("auth"), cluster),
         root_secret=read_root_secret(reader.section("auth"), cluster),
-        restore=_restore(reader.section("bootstrap")),
+        restore=read_restore(reader.section("bootstrap")),
         upgrade=read_upgrade_spec(reader.section("upgrade")),
         is_paused=reader.boolean("paused", False),
         is_hibernated=reader.boolean("hibernated", False),
@@ -271,7 +244,7 @@ def _image(reader: Reader) -> ImageSpec:
     return found
 
 
-def _resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
+def read_resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
     found: dict[str, Mapping[str, str]] = {}
     for name in ("requests", "limits"):
         values = reader.text_map(name)
@@ -287,7 +260,7 @@ def _resources(reader: Reader) -> Mapping[str, Mapping[str, str]]:
     return found
 
 
-def _pod(reader: Reader) -> PodAdditions:
+def read_pod(reader: Reader) -> PodAdditions:
     metadata, spec = reader.section("metadata"), reader.section("spec")
     reader.refuse_others()
     labels, annotations = metadata.text_map("labels"), metadata.text_map("annotations")
@@ -364,35 +337,3 @@ def _auto_compaction(reader: Reader) -> AutoCompaction | None:
     if seconds is not None:
         return AutoCompaction(mode="periodic", retention=duration_text(seconds))
     return None if revisions is None else AutoCompaction(mode="revision", retention=str(revisions))
-
-
-def _restore(bootstrap: Reader) -> RestoreSpec | None:
-    if not bootstrap.has("restore"):
-        return None
-    reader = bootstrap.section("restore")
-    if reader.has("snapshotRef") == reader.has("source"):
-        raise SpecError("spec.bootstrap.restore", None, "set to exactly one of snapshotRef and source")
-    if reader.has("snapshotRef"):
-        return RestoreSpec(snapshot_name=reader.section("snapshotRef").required_text("name"))
-    source = reader.section("source")
-    if source.has("pvc") == source.has("s3"):
-        raise SpecError(source.path(""), None, "set to exactly one of pvc and s3")
-    if source.has("pvc"):
-        pvc = source.section("pvc")
-        found: S3Object | VolumeFile = VolumeFile(
-            claim_name=pvc.required_text("claimName"), path=pvc.required_text("path")
-        )
-    else:
-        s3 = source.section("s3")
-        found = S3Object(bucket=read_s3_bucket(s3), key=s3.required_text("key"))
-    return RestoreSpec(source=found, sha256=source.text("sha256"))
-
-
-def read_s3_bucket(reader: Reader) -> S3Bucket:
-    return S3Bucket(
-        name=reader.required_text("bucket"),
-        endpoint=reader.text("endpoint"),
-        region=reader.text("region"),
-        credentials_secret=reader.text("credentialsSecretName"),
-        addressing_style=reader.text("addressingStyle") or "Auto",
-    )

@@ -44,6 +44,10 @@ spec:
           description: KVCluster is a replicated key-value store that speaks etcd's v3 API.
           required: [spec]
           x-kubernetes-validations:
+            - rule: >-
+                !has(oldSelf.spec) || !has(oldSelf.spec.bootstrap) || (has(self.spec) && has(self.spec.bootstrap))
+                || (has(oldSelf.status) && has(oldSelf.status.clusterID))
+              message: "bootstrap can't be changed or removed before the restore has finished: the cluster would begin empty"
             - rule: size(self.metadata.name) <= 40
               message: "metadata.name must be at most 40 characters: pod and DNS names are made from it"
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
@@ -74,8 +78,7 @@ spec:
               description: The cluster that you want. The operator makes the changes one at a time.
               x-kubernetes-validations:
                 - rule: >-
-                    has(self.bootstrap) == has(oldSelf.bootstrap)
-                    && (!has(self.bootstrap) || self.bootstrap == oldSelf.bootstrap)
+                    !has(self.bootstrap) || (has(oldSelf.bootstrap) && self.bootstrap == oldSelf.bootstrap)
                   message: "bootstrap can't be changed: it only matters when the cluster is created"
               properties:
                 replicas:
@@ -906,11 +909,13 @@ spec:
                 bootstrap:
                   type: object
                   required: [restore]
-                  description: What the cluster begins with. By default, it begins empty. You can't change this later.
+                  description: >-
+                    What the cluster begins with. By default, it begins empty. You can't change this later, but you can
+                    remove it after the restore.
                   properties:
                     restore:
                       type: object
-                      description: The snapshot that the cluster begins with. Set one of the two fields.
+                      description: The snapshot that the cluster begins with. Set snapshotRef or source.
                       x-kubernetes-validations:
                         - rule: has(self.snapshotRef) != has(self.source)
                           message: exactly one of snapshotRef and source must be set
@@ -924,10 +929,10 @@ spec:
                             name: {type: string, minLength: 1, maxLength: 253, description: Name of the KVSnapshot.}
                         source:
                           type: object
-                          description: The file of a snapshot, for example if its KVSnapshot is gone. Set pvc or s3.
+                          description: The file of a snapshot, if its KVSnapshot is gone. Set pvc, s3, gcs or azure.
                           x-kubernetes-validations:
-                            - rule: has(self.pvc) != has(self.s3)
-                              message: exactly one of pvc and s3 must be set
+                            - rule: "[has(self.pvc), has(self.s3), has(self.gcs), has(self.azure)].exists_one(x, x)"
+                              message: exactly one of pvc, s3, gcs and azure must be set
                           properties:
                             sha256:
                               type: string
@@ -980,7 +985,13 @@ spec:
                                   maxLength: 253
                                   description: >-
                                     Name of a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
-                                    Without it, the pod needs an AWS role.
+                                    Without it, the pod's service account needs an AWS role.
+                                caSecretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: >-
+                                    Name of a Secret whose key ca.crt has the private CA of the store's certificate.
                                 addressingStyle:
                                   type: string
                                   enum: [Auto, Path, Virtual]
@@ -988,6 +999,86 @@ spec:
                                   description: >-
                                     Whether the bucket's name is in the URL's path or in its host name (Virtual). With
                                     Auto, the default, the client chooses. Many S3-compatible stores need Path.
+                            gcs:
+                              type: object
+                              required: [bucket, key]
+                              description: An object in Google Cloud Storage.
+                              properties:
+                                bucket: {type: string, minLength: 1, maxLength: 255, description: Name of the bucket.}
+                                key: {type: string, minLength: 1, maxLength: 1024, description: Name of the file.}
+                                endpoint:
+                                  type: string
+                                  maxLength: 512
+                                  pattern: '^https?://.+$'
+                                  description: URL of the store. The default is the cloud's own.
+                                credentialsSecretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: >-
+                                    Name of a Secret with the key GOOGLE_SERVICE_ACCOUNT_KEY. Without it, the pod's
+                                    service account needs access.
+                                caSecretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: >-
+                                    Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                            azure:
+                              type: object
+                              required: [account, container, key]
+                              description: A blob in Azure Blob Storage.
+                              properties:
+                                account:
+                                  type: string
+                                  pattern: '^[a-z0-9]{3,24}$'
+                                  description: Name of the storage account.
+                                container: {type: string, minLength: 1, maxLength: 63, description: Name of the container.}
+                                key: {type: string, minLength: 1, maxLength: 1024, description: Name of the file.}
+                                endpoint:
+                                  type: string
+                                  maxLength: 512
+                                  pattern: '^https?://.+$'
+                                  description: URL of the store. The default is the cloud's own.
+                                credentialsSecretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: >-
+                                    Name of a Secret with the key AZURE_STORAGE_ACCOUNT_KEY. Without it, the pod's
+                                    service account needs access.
+                                caSecretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: >-
+                                    Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                            encryption:
+                              type: object
+                              required: [secretName]
+                              description: Needed if the file is encrypted.
+                              properties:
+                                secretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: >-
+                                    Name of a Secret whose entry "key" has a key from age-keygen.
+                        bumpRevision:
+                          type: integer
+                          format: int64
+                          minimum: 0
+                          maximum: 1000000000000000
+                          description: >-
+                            Raises the revision by so much, and marks it as compacted, so that clients which remember a
+                            revision read everything again. Kubernetes' API server needs this. The default is 0.
+                        serviceAccountName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Service account of the pod that restores, for example one with a role in the cloud.
+                            The first member keeps it until its next restart. The default is the cluster's own.
                 repair:
                   type: object
                   default: {}
