@@ -60,10 +60,11 @@ spec:
                 target:
                   type: object
                   description: >-
-                    Where to store the file. Its path there is NAMESPACE/CLUSTER/SNAPSHOT-UID.snapshot. Set pvc or s3.
+                    Where to store the file. Its path there is NAMESPACE/CLUSTER/SNAPSHOT-UID.snapshot.
+                    Set pvc, s3, gcs or azure.
                   x-kubernetes-validations:
-                    - rule: has(self.pvc) != has(self.s3)
-                      message: exactly one of target.pvc and target.s3 must be set
+                    - rule: "[has(self.pvc), has(self.s3), has(self.gcs), has(self.azure)].exists_one(x, x)"
+                      message: exactly one of target.pvc, target.s3, target.gcs and target.azure must be set
                   properties:
                     pvc:
                       type: object
@@ -109,7 +110,13 @@ spec:
                           maxLength: 253
                           description: >-
                             Name of a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without it,
-                            the pod needs an AWS role.
+                            the pod's service account needs an AWS role.
+                        caSecretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret whose key ca.crt has the private CA of the store's certificate.
                         addressingStyle:
                           type: string
                           enum: [Auto, Path, Virtual]
@@ -117,6 +124,119 @@ spec:
                           description: >-
                             Whether the bucket's name is in the URL's path or in its host name (Virtual). With Auto,
                             the default, the client chooses. Many S3-compatible stores need Path.
+                    gcs:
+                      type: object
+                      required: [bucket]
+                      description: A bucket in Google Cloud Storage.
+                      properties:
+                        bucket: {type: string, minLength: 1, maxLength: 255, description: Name of the bucket.}
+                        prefix: {type: string, maxLength: 512, description: Folder to put the file in.}
+                        endpoint:
+                          type: string
+                          maxLength: 512
+                          pattern: '^https?://.+$'
+                          description: URL of the store. The default is the cloud's own.
+                        credentialsSecretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret with the key GOOGLE_SERVICE_ACCOUNT_KEY. Without it, the pod's
+                            service account needs access.
+                        caSecretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                    azure:
+                      type: object
+                      required: [account, container]
+                      description: A container in Azure Blob Storage.
+                      properties:
+                        account:
+                          type: string
+                          pattern: '^[a-z0-9]{3,24}$'
+                          description: Name of the storage account.
+                        container: {type: string, minLength: 1, maxLength: 63, description: Name of the container.}
+                        prefix: {type: string, maxLength: 512, description: Folder to put the file in.}
+                        endpoint:
+                          type: string
+                          maxLength: 512
+                          pattern: '^https?://.+$'
+                          description: URL of the store. The default is the cloud's own.
+                        credentialsSecretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret with the key AZURE_STORAGE_ACCOUNT_KEY. Without it, the pod's
+                            service account needs access.
+                        caSecretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                    encryption:
+                      type: object
+                      required: [secretName]
+                      description: Encrypts the file with age. By default, it is not encrypted.
+                      properties:
+                        secretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret whose entry "key" has a key from age-keygen. The public key is
+                            enough to take a snapshot, but not to restore it.
+                    compression:
+                      type: string
+                      enum: [None, Zstd]
+                      description: How to compress the file. The default is None.
+                resources:
+                  type: object
+                  description: Resources of the pod's container. By default, they follow from those of the members.
+                  properties:
+                    requests:
+                      type: object
+                      description: What the container needs.
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                        anyOf: [{type: integer}, {type: string}]
+                    limits:
+                      type: object
+                      description: What the container may use at most.
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                        anyOf: [{type: integer}, {type: string}]
+                podTemplate:
+                  type: object
+                  description: Additions to the pod that takes the snapshot.
+                  properties:
+                    metadata:
+                      type: object
+                      description: Labels and annotations.
+                      properties:
+                        labels:
+                          type: object
+                          description: More labels for the pod.
+                          additionalProperties: {type: string}
+                        annotations:
+                          type: object
+                          description: More annotations for the pod.
+                          additionalProperties: {type: string}
+                    spec:
+                      type: object
+                      description: Settings of the pod.
+                      properties:
+                        serviceAccountName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            The pod's service account, for example one with a role in the cloud. The default is
+                            the namespace's default.
                 activeDeadlineSeconds:
                   type: integer
                   format: int64
@@ -151,7 +271,7 @@ spec:
                   type: object
                   description: The finished file.
                   properties:
-                    uri: {type: string, description: 'Where the file is, as s3://bucket/key or pvc://claim/path.'}
+                    uri: {type: string, description: 'Where the file is, such as s3://bucket/key or pvc://claim/path.'}
                     bytes: {type: integer, format: int64, description: Size of the file in bytes.}
                     sha256:
                       type: string

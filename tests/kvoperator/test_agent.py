@@ -1,11 +1,12 @@
 """The snapshot agent: from a member's stream to a volume or a bucket, and back into a data directory."""
 
 import argparse
+import asyncio
 import hashlib
 import json
 import shutil
 import signal
-import socket
+import ssl
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -15,6 +16,7 @@ from pathlib import Path
 import boto3
 import pytest
 from grpc import aio
+from kvclient.stores import Key, StoreError, StoreOptions, open_store
 from kvnode.pb import rpc_pb2
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
 from kvnode.storage.data_dir import DataDirectory
@@ -23,9 +25,14 @@ from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter, verify
 from kvoperator.__main__ import main
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.main import add_commands
-from kvoperator.agent.places import FilePlace, S3Options, S3Place, place_of
+from kvoperator.agent.places import Place, place_of
 from kvoperator.agent.restore import RestoreArguments, restore_snapshot
 from kvoperator.agent.snapshot import take_snapshot
+from kvoperator.manifests.agent import storage_of
+from kvoperator.model.snapshot import file_of_uri, parse_snapshot_spec
+from kvtest import buckets
+from kvtest.buckets import MockBucket, mock_bucket, use_dummy_credentials
+from kvtest.certificates import TestAuthority
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.ports import free_port
 from kvtest.processes import wait_until
@@ -53,7 +60,7 @@ def stream(records: int = 2000) -> list[bytes]:
 
 
 @asynccontextmanager
-async def serving(chunks: list[bytes], *, has_digest: bool = True) -> AsyncIterator[str]:
+async def serving(chunks: list[bytes], *, has_digest: bool = True, hangs: bool = False) -> AsyncIterator[str]:
     """A member that serves only Maintenance.Snapshot."""
 
     async def snapshot(
@@ -63,6 +70,8 @@ async def serving(chunks: list[bytes], *, has_digest: bool = True) -> AsyncItera
         for chunk in chunks:
             digest.update(chunk)
             yield rpc_pb2.SnapshotResponse(blob=chunk)
+        if hangs:
+            await asyncio.Event().wait()
         if has_digest:
             yield rpc_pb2.SnapshotResponse(blob=digest.digest())
 
@@ -93,13 +102,22 @@ def s3_url() -> Iterator[str]:
     server.stop()
 
 
+@pytest.fixture(autouse=True)
+def mock(monkeypatch: pytest.MonkeyPatch) -> Iterator[MockBucket]:
+    use_dummy_credentials(monkeypatch)
+    with mock_bucket() as server:
+        yield server
+
+
+def on_volume(path: Path) -> Place:
+    return place_of(f"file://{path}")
+
+
 @pytest.fixture
-def options(s3_url: str, monkeypatch: pytest.MonkeyPatch) -> S3Options:
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+def options(s3_url: str) -> StoreOptions:
     client = boto3.client("s3", endpoint_url=s3_url, region_name="us-east-1")
     client.create_bucket(Bucket=BUCKET)
-    return S3Options(endpoint=s3_url, addressing_style="path")
+    return StoreOptions(endpoint=s3_url, addressing_style="path")
 
 
 def arguments(directory: Path, sha256: str | None = None) -> RestoreArguments:
@@ -116,7 +134,7 @@ def arguments(directory: Path, sha256: str | None = None) -> RestoreArguments:
 async def test_a_snapshot_on_a_volume_is_complete_and_describes_itself(tmp_path: Path) -> None:
     path = tmp_path / "demo" / "s.snapshot"
     async with serving(stream()) as endpoint:
-        result = await take_snapshot(endpoint, FilePlace(path), cluster_id=CLUSTER_ID)
+        result = await take_snapshot(endpoint, on_volume(path), cluster_id=CLUSTER_ID)
     assert result.to_json() == {
         "bytes": path.stat().st_size,
         "sha256": hashlib.sha256(path.read_bytes()).hexdigest(),
@@ -139,59 +157,62 @@ async def test_a_snapshot_on_a_volume_is_complete_and_describes_itself(tmp_path:
 async def test_a_broken_stream_leaves_no_file(tmp_path: Path, chunks: list[bytes], has_digest: bool) -> None:
     async with serving(chunks, has_digest=has_digest) as endpoint:
         with pytest.raises(AgentError):
-            await take_snapshot(endpoint, FilePlace(tmp_path / "s.snapshot"))
+            await take_snapshot(endpoint, on_volume(tmp_path / "s.snapshot"))
     assert list(tmp_path.iterdir()) == []
 
 
 def test_only_the_second_of_two_agents_with_one_target_finishes(tmp_path: Path) -> None:
     """If somebody deletes the pod of a Job, Kubernetes starts the next one before the first has ended."""
-    place = FilePlace(tmp_path / "s")
-    first = place.upload()
-    first.write(b"first" * 1000)
-    second = place.upload()
-    second.write(b"second")
-    with pytest.raises(AgentError, match="can't be written"):
-        first.finish("1" * 64)
-    first.abort()
-    second.finish("2" * 64)
-    assert (b"".join(place.pieces()), place.checksum()) == (b"second", "2" * 64)
+    place = on_volume(tmp_path / "s")
+
+    def first() -> Iterator[bytes]:
+        yield b"first" * 1000
+        place.write([b"second"])
+
+    with pytest.raises(StoreError, match="can't be written"):
+        place.write(first())
+    assert (b"".join(place.pieces()), place.checksum()) == (b"second", hashlib.sha256(b"second").hexdigest())
     assert sorted(file.name for file in tmp_path.iterdir()) == ["s", "s.sha256"]
 
 
 def test_other_users_can_read_a_snapshot_unless_the_umask_forbids_it(tmp_path: Path) -> None:
     """A restored cluster may run with a different user ID than the original cluster."""
-    upload = FilePlace(tmp_path / "s").upload()
-    upload.finish("1" * 64)
+    on_volume(tmp_path / "s").write([])
     expected = tmp_path / "expected"
     expected.touch()
     assert (tmp_path / "s").stat().st_mode == expected.stat().st_mode
 
 
-def test_a_terminated_agent_leaves_no_file(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        endpoint = f"--endpoint=http://127.0.0.1:{silent.getsockname()[1]}"
-        command = [sys.executable, "-m", "kvoperator", "agent", "snapshot", endpoint]
-        with subprocess.Popen([*command, f"--target=file://{tmp_path}/s"]) as agent:
-            wait_until(lambda: list(tmp_path.iterdir()) != [], what="the file is begun")
+@pytest.mark.parametrize("kind", ["file", "s3"])
+async def test_a_terminated_agent_leaves_nothing(tmp_path: Path, mock: MockBucket, kind: str) -> None:
+    target = f"file://{tmp_path}/s" if kind == "file" else f"s3://{buckets.BUCKET}/s"
+
+    def unfinished() -> list[object]:
+        return [*tmp_path.iterdir(), *mock.uploads, *mock.files]
+
+    async with serving(stream(30_000), hangs=True) as endpoint:
+        command = [sys.executable, "-m", "kvoperator", "agent", "snapshot", f"--endpoint={endpoint}"]
+        with subprocess.Popen([*command, f"--target={target}", f"--s3-endpoint={mock.url}"]) as agent:
+            await asyncio.to_thread(wait_until, lambda: bool(unfinished()), what="the file is begun")
             agent.terminate()
-            assert agent.wait(60) == 128 + signal.SIGTERM
-    assert list(tmp_path.iterdir()) == []
+            assert await asyncio.to_thread(agent.wait, 60) == 128 + signal.SIGTERM
+    assert unfinished() == []
 
 
 async def test_a_snapshot_of_another_cluster_is_refused(tmp_path: Path) -> None:
     async with serving(stream()) as endpoint:
         with pytest.raises(AgentError, match="belongs to cluster c0ffee, not to cluster bad"):
-            await take_snapshot(endpoint, FilePlace(tmp_path / "s"), cluster_id=0xBAD)
+            await take_snapshot(endpoint, on_volume(tmp_path / "s"), cluster_id=0xBAD)
     assert list(tmp_path.iterdir()) == []
 
 
 async def test_an_endpoint_without_a_member_is_reported(tmp_path: Path) -> None:
     with pytest.raises(AgentError, match="the members didn't send a snapshot"):
-        await take_snapshot(f"http://127.0.0.1:{free_port()}", FilePlace(tmp_path / "s"))
+        await take_snapshot(f"http://127.0.0.1:{free_port()}", on_volume(tmp_path / "s"))
 
 
-async def test_a_bucket_gets_large_snapshots_in_parts(options: S3Options) -> None:
-    place = S3Place(BUCKET, "a/b/large.snapshot", options)
+async def test_a_bucket_gets_large_snapshots_in_parts(options: StoreOptions) -> None:
+    place = place_of(f"s3://{BUCKET}/a/b/large.snapshot", options)
     async with serving(stream(40_000)) as endpoint:
         result = await take_snapshot(endpoint, place)
     assert result.bytes > 16 << 20
@@ -199,15 +220,16 @@ async def test_a_bucket_gets_large_snapshots_in_parts(options: S3Options) -> Non
     assert verify(place).header == HEADER
 
 
-async def test_a_missing_bucket_is_reported_before_the_stream_starts(options: S3Options) -> None:
-    with pytest.raises(AgentError, match="s3://nowhere/s can't be written: NoSuchBucket"):
-        await take_snapshot("http://127.0.0.1:1", S3Place("nowhere", "s", options))
+async def test_a_missing_bucket_is_reported(options: StoreOptions) -> None:
+    async with serving(stream(40_000)) as endpoint:
+        with pytest.raises(StoreError, match="s3://nowhere/s can't be written: NoSuchBucket"):
+            await take_snapshot(endpoint, place_of("s3://nowhere/s", options))
 
 
-async def test_a_failed_upload_is_aborted(options: S3Options, s3_url: str) -> None:
-    async with serving(stream()[:-1]) as endpoint:
+async def test_a_failed_upload_is_aborted(options: StoreOptions, s3_url: str) -> None:
+    async with serving(stream(30_000)[:-1]) as endpoint:
         with pytest.raises(AgentError):
-            await take_snapshot(endpoint, S3Place(BUCKET, "broken", options))
+            await take_snapshot(endpoint, place_of(f"s3://{BUCKET}/broken", options))
     client = boto3.client("s3", endpoint_url=s3_url, region_name="us-east-1")
     assert "Uploads" not in client.list_multipart_uploads(Bucket=BUCKET)
     keys = [one["Key"] for one in client.list_objects_v2(Bucket=BUCKET).get("Contents", [])]
@@ -215,14 +237,14 @@ async def test_a_failed_upload_is_aborted(options: S3Options, s3_url: str) -> No
 
 
 async def test_an_unreachable_object_store_is_reported() -> None:
-    options = S3Options(endpoint=f"http://127.0.0.1:{free_port()}", addressing_style="path")
-    with pytest.raises(AgentError, match="can't be read"):
-        list(S3Place(BUCKET, "s", options).pieces())
+    options = StoreOptions(endpoint=f"http://127.0.0.1:{free_port()}", retries=0)
+    with pytest.raises(StoreError, match="can't be read"):
+        list(place_of(f"s3://{BUCKET}/s", options).pieces())
 
 
 @pytest.mark.parametrize("kind", ["file", "s3"])
 async def test_a_restored_directory_belongs_to_a_new_cluster(
-    kind: str, tmp_path: Path, options: S3Options
+    kind: str, tmp_path: Path, options: StoreOptions
 ) -> None:
     location = f"file://{tmp_path}/s.snapshot" if kind == "file" else f"s3://{BUCKET}/restore/s.snapshot"
     place = place_of(location, options)
@@ -244,7 +266,7 @@ async def test_a_snapshot_is_not_restored_again_after_the_volume_was_lost(
 ) -> None:
     """Kubernetes runs init containers again when a node restarts. The lost member would get its IDs back."""
     async with serving(stream()) as endpoint:
-        await take_snapshot(endpoint, FilePlace(tmp_path / "s"))
+        await take_snapshot(endpoint, on_volume(tmp_path / "s"))
     command = ["agent", "restore", f"--source=file://{tmp_path}/s", f"--data-dir={tmp_path}/data"]
     command += ["--name=demo-0", f"--initial-cluster=demo-0={URL}", "--initial-cluster-token=t"]
     command += [f"--initial-advertise-peer-urls={URL}"]
@@ -258,7 +280,7 @@ async def test_a_snapshot_is_not_restored_again_after_the_volume_was_lost(
 
 
 async def test_a_snapshot_with_another_checksum_is_refused(tmp_path: Path) -> None:
-    place = FilePlace(tmp_path / "s.snapshot")
+    place = on_volume(tmp_path / "s.snapshot")
     async with serving(stream()) as endpoint:
         await take_snapshot(endpoint, place)
     with pytest.raises(AgentError, match=f"but {'0' * 64} was expected"):
@@ -269,33 +291,33 @@ async def test_a_snapshot_with_another_checksum_is_refused(tmp_path: Path) -> No
 async def test_a_changed_file_is_refused_by_the_checksum_file_next_to_it(tmp_path: Path) -> None:
     path = tmp_path / "s.snapshot"
     async with serving(stream()) as endpoint:
-        await take_snapshot(endpoint, FilePlace(path))
+        await take_snapshot(endpoint, on_volume(path))
     content = bytearray(path.read_bytes())
     content[len(content) // 2] ^= 1
     path.write_bytes(content)
     with pytest.raises(AgentError, match="checksum"):
-        restore_snapshot(FilePlace(path), arguments(tmp_path / "volume"))
+        restore_snapshot(on_volume(path), arguments(tmp_path / "volume"))
 
 
 async def test_a_restore_needs_no_room_for_a_copy_of_the_snapshot(tmp_path: Path) -> None:
     volume = tmp_path / "volume"
     seen: set[str] = set()
 
-    class Watched(FilePlace):
+    class Watched(Place):
         def pieces(self) -> Iterator[bytes]:
             for piece in super().pieces():
                 seen.update(path.name for path in volume.iterdir())
                 yield piece
 
     async with serving(stream()) as endpoint:
-        await take_snapshot(endpoint, FilePlace(tmp_path / "s"))
-    restore_snapshot(Watched(tmp_path / "s"), arguments(volume))
+        await take_snapshot(endpoint, on_volume(tmp_path / "s"))
+    restore_snapshot(Watched(open_store(str(tmp_path)), "s"), arguments(volume))
     assert seen == {"data.restoring"}
 
 
-async def test_a_full_volume_is_not_blamed_on_the_bucket(tmp_path: Path, options: S3Options) -> None:
+async def test_a_full_volume_is_not_blamed_on_the_bucket(tmp_path: Path, options: StoreOptions) -> None:
     async with serving(stream()) as endpoint:
-        await take_snapshot(endpoint, S3Place(BUCKET, "full", options))
+        await take_snapshot(endpoint, place_of(f"s3://{BUCKET}/full", options))
     # A limit on the size of files stands for a full disk: writes fail in the same way.
     code = (
         "import resource, signal, sys; from kvoperator.__main__ import main; "
@@ -316,14 +338,14 @@ async def test_a_full_volume_is_not_blamed_on_the_bucket(tmp_path: Path, options
 
 
 def test_a_missing_file_is_named(tmp_path: Path) -> None:
-    with pytest.raises(AgentError, match=r"nothing\.snapshot does not exist"):
-        restore_snapshot(FilePlace(tmp_path / "nothing.snapshot"), arguments(tmp_path / "volume"))
+    with pytest.raises(StoreError, match=r"nothing\.snapshot does not exist"):
+        restore_snapshot(on_volume(tmp_path / "nothing.snapshot"), arguments(tmp_path / "volume"))
 
 
 @pytest.mark.parametrize("location", ["file://host/x", "file:///", "s3://bucket", "http://x/y", "x"])
 def test_a_location_is_a_file_or_an_object(location: str) -> None:
     with pytest.raises(AgentError, match="is neither"):
-        place_of(location, S3Options())
+        place_of(location, StoreOptions())
 
 
 def test_the_termination_message_is_one_json_object(
@@ -341,7 +363,7 @@ def test_the_termination_message_is_one_json_object(
 
 
 def test_the_operator_does_not_load_what_only_the_agent_needs() -> None:
-    heavy = ("boto3", "kvnode.storage.leveldb")
+    heavy = ("obstore", "kvnode.storage.leveldb")
     code = f"import sys, kvoperator.runtime.run; print([name for name in {heavy} if name in sys.modules])"
     done = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60
@@ -349,7 +371,7 @@ def test_the_operator_does_not_load_what_only_the_agent_needs() -> None:
     assert done.stdout.strip() == "[]"
 
 
-def restore_command(source: str, directory: Path, options: S3Options, *more: str) -> int:
+def restore_command(source: str, directory: Path, options: StoreOptions, *more: str) -> int:
     flags = {
         "source": source,
         "data-dir": directory / "data",
@@ -371,13 +393,11 @@ def restore_command(source: str, directory: Path, options: S3Options, *more: str
 
 
 @pytest.mark.parametrize("folder", ["team#1", "#", "what?a=b", "100%", "%2F%41", "a b+ü;[c]&*", "a\tb"])
-def test_every_character_of_a_location_counts(tmp_path: Path, options: S3Options, folder: str) -> None:
+def test_every_character_of_a_location_counts(tmp_path: Path, options: StoreOptions, folder: str) -> None:
     for root in (f"s3://{BUCKET}", f"file://{tmp_path}"):
         places = {name: place_of(f"{root}/{folder}/{name}", options) for name in ("one", "two")}
         for name, place in places.items():
-            upload = place.upload()
-            upload.write(name.encode())
-            upload.finish("0" * 64)
+            place.write([name.encode()])
         assert [b"".join(place.pieces()) for place in places.values()] == [b"one", b"two"]
     assert (tmp_path / folder / "one").read_bytes() == b"one"
     client = boto3.client("s3", endpoint_url=options.endpoint, region_name="us-east-1")
@@ -385,10 +405,10 @@ def test_every_character_of_a_location_counts(tmp_path: Path, options: S3Options
 
 
 async def test_a_snapshot_that_0_1_0_stored_under_a_cut_name_is_found_by_its_checksum(
-    tmp_path: Path, options: S3Options, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, options: StoreOptions, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with serving(stream(10)) as endpoint:
-        taken = await take_snapshot(endpoint, S3Place(BUCKET, "cut", options))
+        taken = await take_snapshot(endpoint, place_of(f"s3://{BUCKET}/cut", options))
     source = f"s3://{BUCKET}/cut#1/apps/demo/daily.snapshot"
     assert restore_command(source, tmp_path, options) == 1
     assert f"to s3://{BUCKET}/cut. To restore the last of them" in capsys.readouterr().err
@@ -405,9 +425,8 @@ async def test_a_snapshot_that_0_1_0_stored_under_a_cut_name_is_found_by_its_che
 @pytest.mark.parametrize(
     ("missing", "command"),
     [
-        (["aiohttp", "boto3", "kopf", "kubernetes", "prometheus_client"], "run"),
+        (["aiohttp", "kopf", "kubernetes", "prometheus_client"], "run"),
         (["aiohttp"], "run"),
-        (["boto3"], "agent snapshot --endpoint=http://127.0.0.1:1 --target=s3://b/k"),
     ],
 )
 def test_without_the_extra_a_command_says_what_to_install(missing: list[str], command: str) -> None:
@@ -422,3 +441,55 @@ def test_without_the_extra_a_command_says_what_to_install(missing: list[str], co
     assert done.returncode != 0
     assert "pip install '.[operator]'" in done.stderr
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.parametrize("kind", ["s3", "gcs", "azure"])
+async def test_an_encrypted_snapshot_goes_to_a_store_with_a_private_ca_and_back(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The agent gets only the arguments and variables that the operator gives its container."""
+    authority, key = TestAuthority(tmp_path / "ca"), Key.generate()
+    files, tls = authority.issue("store"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files.cert_file, files.key_file)
+    secret = {**buckets.CREDENTIALS, "ca.crt": authority.ca_file.read_text(), "key": key.text}
+    with mock_bucket(tls) as store:
+        with pytest.raises(StoreError, match="certificate is not trusted"):
+            open_store("s3://b", StoreOptions(endpoint=store.url, retries=0)).list()
+        bucket = {"bucket": buckets.BUCKET, "container": buckets.BUCKET, "account": "account"}
+        bucket |= {"endpoint": store.url, "credentialsSecretName": "s", "caSecretName": "s"}
+        target = {kind: bucket, "compression": "Zstd", "encryption": {"secretName": "s"}}
+        file = parse_snapshot_spec({"clusterRef": {"name": "demo"}, "target": target}).file("apps", "s", "1")
+        storage = storage_of(file, is_read_only=False)
+        assert file_of_uri(storage.location, target) == file
+        for variable in storage.env:
+            if value := variable.get("value") or secret.get(variable["valueFrom"]["secretKeyRef"]["key"]):
+                monkeypatch.setenv(variable["name"], value)
+        async with serving(stream()) as endpoint:
+            command = [sys.executable, "-m", "kvoperator", "agent", "snapshot", f"--endpoint={endpoint}"]
+            command += [f"--target={storage.location}", "--compress", *storage.args]
+            taken = json.loads(await asyncio.to_thread(subprocess.check_output, command))
+        content = store.files["apps/demo/s-1.snapshot.zst.age"]
+        assert content.startswith(b"age-encryption.org/v1")
+        assert (taken["bytes"], taken["sha256"]) == (len(content), hashlib.sha256(content).hexdigest())
+        assert len(content) < 100_000
+        options = StoreOptions(endpoint=store.url)
+        assert restore_command(storage.location, tmp_path / "right", options) == 0
+        monkeypatch.setenv("KV_BACKUP_KEY", Key.generate().text)
+        assert restore_command(storage.location, tmp_path / "wrong", options) == 1
+    assert ".zst.age is encrypted with another key" in capsys.readouterr().err
+    assert list((tmp_path / "wrong").iterdir()) == []
+
+
+def test_a_restore_needs_neither_a_checksum_file_nor_the_right_to_list(
+    tmp_path: Path, mock: MockBucket
+) -> None:
+    mock.files["s"], mock.may_list, mock.cut_after = b"".join(stream(8000)), False, 2_500_000
+    assert restore_command(f"s3://{buckets.BUCKET}/s", tmp_path, StoreOptions(endpoint=mock.url)) == 0
+
+
+def test_a_restore_can_raise_the_revision(
+    tmp_path: Path, mock: MockBucket, capsys: pytest.CaptureFixture[str]
+) -> None:
+    mock.files["s"], options = b"".join(stream()), StoreOptions(endpoint=mock.url)
+    assert restore_command(f"s3://{buckets.BUCKET}/s", tmp_path, options, "--bump-revision=1000") == 0
+    assert json.loads(capsys.readouterr().out)["revision"] == 1077

@@ -94,7 +94,7 @@ REFUSED_CLUSTERS = [
         "exactly one of snapshotRef and source",
         id="restore-both",
     ),
-    pytest.param({"bootstrap": {"restore": {"source": {}}}}, "exactly one of pvc and s3", id="source-none"),
+    pytest.param({"bootstrap": {"restore": {"source": {}}}}, "exactly one of pvc, s3", id="source-none"),
     pytest.param(
         {"bootstrap": {"restore": {"source": {"pvc": {"claimName": "c", "path": "a/../b"}}}}},
         "must not contain '..'",
@@ -245,6 +245,17 @@ def test_the_size_can_be_lowered_only_to_cancel_a_growth(
     assert api_server.request("PATCH", path, {"spec": {"storage": {"size": "1Gi"}}}, MERGE)[0] == code
 
 
+def test_bootstrap_can_be_removed_once_the_restore_has_finished(api_server: ApiServer) -> None:
+    body = cluster({"bootstrap": {"restore": {"snapshotRef": {"name": "s"}}}})
+    api_server.request("POST", CLUSTERS, body)
+    path, removal = f"{CLUSTERS}/{body['metadata']['name']}", {"spec": {"bootstrap": None}}
+    assert (
+        "before the restore has finished" in api_server.request("PATCH", path, removal, MERGE)[1]["message"]
+    )
+    assert api_server.request("PATCH", f"{path}/status", {"status": {"clusterID": "c0ffee"}}, MERGE)[0] == 200
+    assert api_server.request("PATCH", path, removal, MERGE)[0] == 200
+
+
 def test_defaults_are_filled_in(api_server: ApiServer) -> None:
     code, answer = api_server.request("POST", CLUSTERS, cluster({}))
     assert code == 201
@@ -282,7 +293,7 @@ def test_the_scale_subresource_reads_and_writes_replicas(api_server: ApiServer) 
     [
         pytest.param({"pvc": {"claimName": "c"}}, None, id="pvc"),
         pytest.param({"s3": {"bucket": "b", "endpoint": "http://minio:9000"}}, None, id="s3"),
-        pytest.param({}, "exactly one of target.pvc and target.s3", id="none"),
+        pytest.param({}, "exactly one of target.pvc, target.s3", id="none"),
         pytest.param(
             {"pvc": {"claimName": "c"}, "s3": {"bucket": "b"}}, "exactly one of target.pvc", id="both"
         ),

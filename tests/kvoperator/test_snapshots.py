@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from kvoperator.clients.events import EventRecorder
-from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, PODS, SNAPSHOTS
+from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS
 from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.fake_kube import FakeKube
@@ -17,7 +17,7 @@ NAMESPACE, NAME = "apps", "daily"
 class Stage:
     """The API server, with one cluster and one KVSnapshot of it."""
 
-    def __init__(self, *, target: dict[str, Any] | None = None, cluster: str = "demo") -> None:
+    def __init__(self, *, target: dict[str, Any] | None = None, cluster: str = "demo", **spec: Any) -> None:
         self.now_s = 1_700_000_000.0
         self.kube = FakeKube(lambda: self.now_s)
         self.reconciler = SnapshotReconciler(
@@ -38,18 +38,19 @@ class Stage:
                     "clusterRef": {"name": cluster},
                     "target": target or {"pvc": {"claimName": "backups"}},
                     "activeDeadlineSeconds": 600,
+                    **spec,
                 },
             },
         )
 
-    def add_cluster(self, *, available: str = "True") -> None:
+    def add_cluster(self, *, available: str = "True", **spec: Any) -> None:
         self.kube.put(
             CLUSTERS,
             {
                 "apiVersion": CLUSTERS.api_version,
                 "kind": CLUSTERS.kind,
                 "metadata": {"name": "demo", "namespace": NAMESPACE},
-                "spec": {"replicas": 3},
+                "spec": {"replicas": 3, **spec},
                 "status": {
                     "clusterID": "c0ffee",
                     "conditions": [{"type": "Available", "status": available}],
@@ -78,7 +79,8 @@ class Stage:
         entry = {"type": condition, "status": "True", "reason": reason}
         self.kube.update(JOBS, job, lambda one: one.update(status={"conditions": [entry]}))
 
-    def add_pod(self, container: dict[str, Any], suffix: str = "x") -> None:
+    def add_pod(self, container: dict[str, Any], suffix: str = "x", *, has_sidecar: bool = False) -> None:
+        sidecars = [{"name": "istio-proxy", "state": {"running": {}}}] if has_sidecar else []
         (job,) = self.jobs()
         self.kube.put(
             PODS,
@@ -92,7 +94,7 @@ class Stage:
                     "ownerReferences": [{"uid": job["metadata"]["uid"]}],
                 },
                 "spec": {},
-                "status": {"containerStatuses": [{"name": "snapshot", **container}]},
+                "status": {"containerStatuses": [*sidecars, {"name": "snapshot", **container}]},
             },
         )
 
@@ -356,3 +358,63 @@ async def test_a_snapshot_that_was_deleted_and_made_again_waits_until_its_former
     stage.finish(message=RESULT, condition="Complete")
     await stage.run()
     assert stage.status()["phase"] == "Succeeded"
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_a_snapshot_succeeds_although_a_sidecar_keeps_running(is_interrupted: bool) -> None:
+    stage = Stage()
+    stage.add_cluster()
+    await stage.run()
+    stage.add_pod({"state": {"terminated": {"exitCode": 0, "message": RESULT}}}, has_sidecar=True)
+    if is_interrupted:  # The operator died after it had written the status.
+        snapshot = stage.kube.find(SNAPSHOTS, NAMESPACE, NAME)
+        stage.kube.update(SNAPSHOTS, snapshot, lambda one: one["status"].update(phase="Succeeded"))
+    assert await stage.run() is None
+    assert stage.status()["phase"] == "Succeeded"
+    assert is_interrupted or stage.status()["artifact"]["revision"] == 12
+    assert stage.jobs() == []
+
+
+async def test_an_agent_that_fails_beside_a_sidecar_gets_its_second_try() -> None:
+    stage = Stage()
+    stage.add_cluster()
+    await stage.run()
+    failure = {"state": {"terminated": {"exitCode": 1, "message": '{"error": "the proxy was not ready"}'}}}
+    stage.add_pod(failure, has_sidecar=True)
+    assert await stage.run() is not None
+    assert all("deletionTimestamp" in pod["metadata"] for pod in stage.kube.all(PODS, NAMESPACE))
+    stage.kube.update(JOBS, stage.jobs()[0], lambda one: one.update(status={"failed": 1}))
+    assert await stage.run() is not None
+    stage.add_pod(failure, "second", has_sidecar=True)
+    assert await stage.run() is None
+    assert (stage.status()["phase"], stage.status()["message"]) == ("Failed", "the proxy was not ready")
+    assert stage.jobs() == []
+
+
+@pytest.mark.parametrize("bound", [{"min": {"memory": "512Mi"}}, {"maxLimitRequestRatio": {"memory": "2"}}])
+async def test_under_a_limit_range_the_agent_asks_for_what_members_were_granted(
+    bound: dict[str, Any],
+) -> None:
+    stage = Stage()
+    stage.add_cluster(resources={"requests": {"cpu": "2", "memory": "2Gi"}, "limits": {"memory": "4Gi"}})
+    limits = [{"type": "Container", **bound}]
+    stage.kube.put(
+        LIMIT_RANGES, {"metadata": {"name": "l", "namespace": NAMESPACE}, "spec": {"limits": limits}}
+    )
+    await stage.run()
+    resources = stage.jobs()[0]["spec"]["template"]["spec"]["containers"][0]["resources"]
+    assert resources == {"requests": {"cpu": "100m", "memory": "2Gi"}, "limits": {"memory": "4Gi"}}
+
+
+async def test_the_pod_takes_an_account_resources_labels_and_annotations() -> None:
+    metadata = {"labels": {"team": "a"}, "annotations": {"linkerd.io/inject": "disabled"}}
+    resources = {"limits": {"memory": "300Mi"}}
+    stage = Stage(
+        resources=resources, podTemplate={"metadata": metadata, "spec": {"serviceAccountName": "b"}}
+    )
+    stage.add_cluster()
+    await stage.run()
+    pod = stage.jobs()[0]["spec"]["template"]
+    assert pod["metadata"]["labels"].items() >= {("team", "a"), ("kvcluster.dev/snapshot", NAME)}
+    assert pod["metadata"]["annotations"] == metadata["annotations"]
+    assert (pod["spec"]["serviceAccountName"], pod["spec"]["containers"][0]["resources"]) == ("b", resources)

@@ -95,6 +95,9 @@ def _checked(endpoint: str) -> str:
 
 def _variables(**names: str) -> dict[str, str]:
     """A Secret that was made with `echo` ends with a line break, which is no part of the value."""
+    for name in names.values():
+        if not re.fullmatch(r"[ -~]*", os.environ.get(name, "").strip()):
+            raise StoreError(f"{name} is not plain text. In a Secret's data, it must be encoded with base64")
     return {option: value for option, name in names.items() if (value := os.environ.get(name, "").strip())}
 
 

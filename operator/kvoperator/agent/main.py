@@ -10,10 +10,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from kvclient.stores import Key, StoreError, StoreOptions
+
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.places import S3Options, former_place_of, place_of
+from kvoperator.agent.places import former_place_of, place_of
 from kvoperator.extra import missing_extra
-from kvoperator.model.names import AUTH_PASSWORD, AUTH_USER, INITIAL_STATE
+from kvoperator.model.names import AUTH_PASSWORD, AUTH_USER, BACKUP_KEY, INITIAL_STATE
 
 __all__ = ["add_commands"]
 
@@ -26,15 +28,16 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="agent_command", required=True)
     snapshot = commands.add_parser("snapshot", help="stream a snapshot to a volume or a bucket")
     snapshot.add_argument("--endpoint", required=True, help="client URL of the cluster")
-    snapshot.add_argument("--target", required=True, help="file:///path or s3://bucket/key")
+    snapshot.add_argument("--target", required=True, help="file:///path, or s3://, gs:// or az://bucket/key")
     snapshot.add_argument("--cluster-id", default="", help="ID that the cluster must have, in hexadecimal")
     snapshot.add_argument("--tls-dir", type=Path, help="folder with ca.crt, tls.crt and tls.key")
+    snapshot.add_argument("--compress", action="store_true", help="compress the file with zstd")
     snapshot.set_defaults(run=lambda args: _report(lambda: _snapshot(args)))
 
     restore = commands.add_parser(
         "restore", help="create a data directory from a snapshot, unless it has content"
     )
-    restore.add_argument("--source", required=True, help="file:///path or s3://bucket/key")
+    restore.add_argument("--source", required=True, help="file:///path, or s3://, gs:// or az://bucket/key")
     restore.add_argument("--sha256", default="", help="checksum that the file must have")
     restore.add_argument("--data-dir", required=True, type=Path, help="directory to create")
     restore.add_argument(
@@ -43,6 +46,9 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     restore.add_argument("--initial-cluster", required=True)
     restore.add_argument("--initial-cluster-token", required=True)
     restore.add_argument("--initial-advertise-peer-urls", required=True)
+    restore.add_argument(
+        "--bump-revision", type=int, default=0, help="raise the revision by so much, and mark it compacted"
+    )
     restore.set_defaults(run=lambda args: _report(lambda: _restore(args)))
 
     detach = commands.add_parser("detach", help="make a copied data directory that of a new cluster")
@@ -54,7 +60,9 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     detach.set_defaults(run=lambda args: _report(lambda: _detach(args)))
 
     for command in (snapshot, restore):
-        command.add_argument("--s3-endpoint", help="URL of the S3-compatible store; default: Amazon's")
+        command.add_argument(
+            "--s3-endpoint", "--store-endpoint", help="URL of the store; default: the cloud's own"
+        )
         command.add_argument("--s3-region", help="region of the bucket; default: $AWS_REGION or us-east-1")
         command.add_argument(
             "--s3-addressing-style",
@@ -64,10 +72,15 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         )
 
 
-def _s3_options(args: argparse.Namespace) -> S3Options:
-    return S3Options(
+def _store_options(args: argparse.Namespace) -> StoreOptions:
+    return StoreOptions(
         endpoint=args.s3_endpoint, region=args.s3_region, addressing_style=args.s3_addressing_style
     )
+
+
+def _key() -> Key | None:
+    text = os.environ.get(BACKUP_KEY)
+    return None if text is None else Key.parse(text, "the encryption key")
 
 
 def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
@@ -77,7 +90,7 @@ def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
 
     user = os.environ.get(AUTH_USER)
     credentials = Credentials(user, os.environ.get(AUTH_PASSWORD, "")) if user else None
-    place = place_of(args.target, _s3_options(args))
+    place = place_of(args.target, _store_options(args))
     cluster_id = int(args.cluster_id, 16) if args.cluster_id else None
 
     async def take() -> dict[str, Any]:
@@ -86,7 +99,13 @@ def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
         # Don't raise an exception here: in the middle of grpc's code, it would crash the process.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
         result = await take_snapshot(
-            args.endpoint, place, cluster_id=cluster_id, tls_directory=args.tls_dir, credentials=credentials
+            args.endpoint,
+            place,
+            cluster_id=cluster_id,
+            tls_directory=args.tls_dir,
+            credentials=credentials,
+            key=_key(),
+            compress=args.compress,
         )
         return result.to_json()
 
@@ -104,7 +123,7 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
         # the member its old ID, and it would have forgotten its vote and the entries that it acknowledged.
         return {"skipped": "the cluster was restored before"}
     return restore_snapshot(
-        place_of(args.source, _s3_options(args)),
+        place_of(args.source, _store_options(args)),
         RestoreArguments(
             data_dir=args.data_dir,
             name=args.name,
@@ -112,8 +131,10 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
             initial_cluster_token=args.initial_cluster_token,
             initial_advertise_peer_urls=args.initial_advertise_peer_urls,
             sha256=args.sha256 or None,
+            key=_key(),
+            bump_revision=args.bump_revision,
         ),
-        former_place_of(args.source, _s3_options(args)),
+        former_place_of(args.source, _store_options(args)),
     )
 
 
@@ -139,7 +160,7 @@ def _report(run: Callable[[], dict[str, Any]]) -> int:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     try:
         result, code = run(), 0
-    except AgentError as error:
+    except (AgentError, StoreError) as error:
         result, code = {"error": str(error)[:_MAX_TEXT]}, 1
     except Exception as error:
         # Report the error even if it is a bug in the agent.

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvclient.stores import Key, unpack
+
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
 
@@ -25,20 +27,27 @@ class RestoreArguments:
     initial_cluster_token: str
     initial_advertise_peer_urls: str
     sha256: str | None = None
+    key: Key | None = None
+    bump_revision: int = 0
+    """Raise the revision by so much, and mark the new one as compacted."""
 
 
 class _CheckedSnapshot:
     """A `SnapshotSource`: the snapshot at ``place``, if it has the expected SHA-256."""
 
-    def __init__(self, place: Place, expected: str | None) -> None:
+    def __init__(self, place: Place, expected: str | None, key: Key | None) -> None:
         self.sha256 = ""
         self._place = place
         self._expected = expected
+        self._key = key
 
     def __str__(self) -> str:
         return "the snapshot"
 
     def pieces(self) -> Iterator[bytes]:
+        return unpack(self._stored(), self._key, name=str(self._place))
+
+    def _stored(self) -> Iterator[bytes]:
         digest = hashlib.sha256()
         for piece in self._place.pieces():
             digest.update(piece)
@@ -67,7 +76,8 @@ def restore_snapshot(
     Args:
         former: Where to look if the snapshot is not at ``place``.
     Raises:
-        AgentError: the snapshot can't be read, has the wrong checksum, or is damaged.
+        AgentError: the snapshot has the wrong checksum, or is damaged.
+        StoreError: the snapshot can't be read or unpacked.
     """
     from kvclient import offline
 
@@ -82,7 +92,7 @@ def restore_snapshot(
         data_dir.parent.mkdir(parents=True, exist_ok=True)
         shutil.rmtree(staging, ignore_errors=True)
         expected = arguments.sha256 or place.checksum()
-        snapshot = _CheckedSnapshot(place, expected and expected.lower())
+        snapshot = _CheckedSnapshot(place, expected and expected.lower(), arguments.key)
         restored = offline.restore_snapshot(
             snapshot,
             staging,
@@ -90,6 +100,8 @@ def restore_snapshot(
             initial_cluster=arguments.initial_cluster,
             initial_advertise_peer_urls=arguments.initial_advertise_peer_urls,
             initial_cluster_token=arguments.initial_cluster_token,
+            bump_revision=arguments.bump_revision,
+            is_marked_compacted=arguments.bump_revision > 0,
         )
         if data_dir.exists():
             data_dir.rmdir()

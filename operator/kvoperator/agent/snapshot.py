@@ -5,14 +5,18 @@ so a snapshot that it reports as taken can be restored.
 """
 
 import asyncio
-import hashlib
+import queue
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from kvclient import KvClientError, TlsConfig
 from kvclient.aio import Client
+from kvclient.maintenance import SnapshotChunk
+from kvclient.stores import Key, pack
 from kvclient.tokens import Credentials
 
 from kvoperator.agent.errors import AgentError
@@ -20,7 +24,7 @@ from kvoperator.agent.places import Place
 
 __all__ = ["SnapshotResult", "take_snapshot"]
 
-_WRITE_BYTES: Final = 1 << 20
+_WAITING_CHUNKS: Final = 8
 _TIMEOUT_S: Final = 10.0
 
 
@@ -49,17 +53,20 @@ async def take_snapshot(
     cluster_id: int | None = None,
     tls_directory: Path | None = None,
     credentials: Credentials | None = None,
+    key: Key | None = None,
+    compress: bool = False,
 ) -> SnapshotResult:
     """Take a snapshot and store it at ``place``.
 
     Args:
         cluster_id: ID that the cluster must have. None accepts any cluster.
     Raises:
-        AgentError: the members or the place failed, or another cluster answered.
+        AgentError: the members failed, or another cluster answered.
+        StoreError: the place failed.
     """
     # Reads the members' snapshot format. Imported here because only this command needs it.
     from kvnode.storage.errors import SnapshotError
-    from kvnode.storage.snapshots import SnapshotReader
+    from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader
 
     tls = None
     if tls_directory is not None:
@@ -69,37 +76,65 @@ async def take_snapshot(
             key_file=tls_directory / "tls.key",
         )
     reader = SnapshotReader("the stream", allows_digest=True)
-    digest, size = hashlib.sha256(), 0
-    pending = bytearray()
-    # Not in a thread: if the agent is terminated at this moment, nobody would delete what the thread creates.
-    upload = place.upload()
-    try:
-        async with (
-            Client([endpoint], tls=tls, credentials=credentials, timeout_s=_TIMEOUT_S) as client,
-            aclosing(client.maintenance.snapshot()) as chunks,
-        ):
-            async for chunk in chunks:
-                reader.feed(chunk.data)
-                digest.update(chunk.data)
-                size += len(chunk.data)
-                pending += chunk.data
-                if len(pending) >= _WRITE_BYTES:
-                    await asyncio.to_thread(upload.write, bytes(pending))
-                    pending.clear()
-        header = reader.finish().header
-        if cluster_id is not None and header.cluster_id != cluster_id:
-            raise AgentError(
-                f"{endpoint} belongs to cluster {header.cluster_id:x}, not to cluster {cluster_id:x}"
-            )
-        await asyncio.to_thread(upload.write, bytes(pending))
-        await asyncio.to_thread(upload.finish, digest.hexdigest())
-    except BaseException as error:
-        await asyncio.to_thread(upload.abort)
-        if isinstance(error, KvClientError):
+
+    async def checked() -> AsyncGenerator[SnapshotChunk]:
+        try:
+            async with (
+                Client([endpoint], tls=tls, credentials=credentials, timeout_s=_TIMEOUT_S) as client,
+                aclosing(client.maintenance.snapshot()) as chunks,
+            ):
+                async for chunk in chunks:
+                    reader.feed(chunk.data)
+                    yield chunk
+            headers.append(reader.finish().header)
+        except KvClientError as error:
             raise AgentError(f"the members didn't send a snapshot: {error}") from error
-        if isinstance(error, SnapshotError):
+        except SnapshotError as error:
             raise AgentError(f"the members' snapshot is damaged: {error}") from error
-        raise
+        if cluster_id not in (None, found := headers[0].cluster_id):
+            raise AgentError(f"{endpoint} belongs to cluster {found:x}, not to cluster {cluster_id:x}")
+
+    headers: list[SnapshotHeader] = []
+    size, sha256 = await _write(checked(), place, key, compress)
     return SnapshotResult(
-        bytes=size, sha256=digest.hexdigest(), revision=header.revision, cluster_id=header.cluster_id
+        bytes=size, sha256=sha256, revision=headers[0].revision, cluster_id=headers[0].cluster_id
     )
+
+
+async def _write(
+    chunks: AsyncGenerator[SnapshotChunk], place: Place, key: Key | None, compress: bool
+) -> tuple[int, str]:
+    """Hand the chunks to a thread that writes them. If cancelled, wait until it has deleted its work."""
+    loop, room = asyncio.get_running_loop(), asyncio.Semaphore(_WAITING_CHUNKS)
+    waiting: queue.SimpleQueue[SnapshotChunk | Exception | None] = queue.SimpleQueue()
+
+    async def receive() -> None:
+        try:
+            async with aclosing(chunks):
+                async for chunk in chunks:
+                    waiting.put(chunk)
+                    await room.acquire()
+            waiting.put(None)
+        except Exception as error:
+            waiting.put(error)
+
+    def received() -> Iterator[SnapshotChunk]:
+        while (chunk := waiting.get()) is not None:
+            if isinstance(chunk, Exception):
+                raise chunk
+            loop.call_soon_threadsafe(room.release)
+            yield chunk
+
+    def write() -> tuple[int, str]:
+        rest = received()
+        first = next(rest)
+        pieces = (chunk.data for chunk in chain([first], rest))
+        return place.write(pack(pieces, key, compress=compress), first.remaining_bytes)
+
+    receiver, writer = asyncio.create_task(receive()), loop.run_in_executor(None, write)
+    try:
+        return await asyncio.shield(writer)
+    finally:
+        receiver.cancel()
+        waiting.put(AgentError("the agent was stopped"))
+        await asyncio.gather(receiver, writer, return_exceptions=True)

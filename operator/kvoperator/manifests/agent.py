@@ -7,7 +7,8 @@ from typing import Final
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.security import container_security
 from kvoperator.model import names
-from kvoperator.model.spec import S3Bucket, S3Object, TlsSpec, VolumeFile
+from kvoperator.model.places import S3Bucket, S3Object, VolumeFile
+from kvoperator.model.spec import TlsSpec
 
 __all__ = [
     "CLIENT_TLS_MOUNT",
@@ -21,6 +22,11 @@ __all__ = [
 ]
 
 _SOURCE_MOUNT: Final = "/snapshots"
+_CREDENTIALS: Final = {
+    "s3": ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+    "gs": ("GOOGLE_SERVICE_ACCOUNT_KEY",),
+    "az": ("AZURE_STORAGE_ACCOUNT_KEY",),
+}
 CLIENT_TLS_MOUNT: Final = "/etc/kvcluster/operator-tls"
 
 
@@ -37,9 +43,14 @@ class AgentStorage:
 
 
 def storage_of(file: VolumeFile | S3Object, *, is_read_only: bool) -> AgentStorage:
+    # Init containers run again when a node restarts. Nothing needs the Secrets then, and they may be gone.
+    key: list[Manifest] = []
+    if file.key_secret is not None:
+        key = secret_env(file.key_secret, {names.BACKUP_KEY: "key"}, is_optional=is_read_only)
     if isinstance(file, VolumeFile):
         return AgentStorage(
             location=f"file://{_SOURCE_MOUNT}/{file.path}",
+            env=tuple(key),
             mounts=({"name": names.BACKUP_VOLUME, "mountPath": _SOURCE_MOUNT, "readOnly": is_read_only},),
             volumes=(
                 {
@@ -49,17 +60,16 @@ def storage_of(file: VolumeFile | S3Object, *, is_read_only: bool) -> AgentStora
             ),
         )
     return AgentStorage(
-        location=f"s3://{file.bucket.name}/{file.key}",
-        args=_s3_args(file.bucket),
-        # Init containers run again when a node restarts. Nothing needs the Secret then, and it may be gone.
-        env=_s3_env(file.bucket, is_optional=is_read_only),
+        location=f"{file.bucket.scheme}://{file.bucket.name}/{file.key}",
+        args=_bucket_args(file.bucket),
+        env=(*_bucket_env(file.bucket, is_optional=is_read_only), *key),
     )
 
 
 def target_of(job: Manifest) -> str:
     """The location to which a snapshot's Job writes; empty for a Job of another kind."""
-    containers = job.get("spec", {}).get("template", {}).get("spec", {}).get("containers") or [{}]
-    for arg in containers[0].get("args") or ():
+    containers = job.get("spec", {}).get("template", {}).get("spec", {}).get("containers") or ()
+    for arg in (arg for one in containers if one.get("name") == "snapshot" for arg in one.get("args") or ()):
         if arg.startswith("--target="):
             return str(arg.removeprefix("--target=").replace("$$", "$"))
     return ""
@@ -70,7 +80,9 @@ def uri_of(location: str, claim: str | None) -> str:
     return location.replace(f"file://{_SOURCE_MOUNT}/", f"pvc://{claim}/", 1)
 
 
-def _s3_args(bucket: S3Bucket) -> tuple[str, ...]:
+def _bucket_args(bucket: S3Bucket) -> tuple[str, ...]:
+    if bucket.scheme != "s3":
+        return (f"--store-endpoint={bucket.endpoint}",) if bucket.endpoint else ()
     args = [f"--s3-addressing-style={bucket.addressing_style.lower()}"]
     if bucket.endpoint:
         args.append(f"--s3-endpoint={bucket.endpoint}")
@@ -79,13 +91,17 @@ def _s3_args(bucket: S3Bucket) -> tuple[str, ...]:
     return tuple(args)
 
 
-def _s3_env(bucket: S3Bucket, *, is_optional: bool) -> tuple[Manifest, ...]:
-    if bucket.credentials_secret is None:
-        return ()
-    keys = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-    found = secret_env(bucket.credentials_secret, {key: key for key in keys}, is_optional=is_optional)
-    token = {"AWS_SESSION_TOKEN": "AWS_SESSION_TOKEN"}
-    return (*found, *secret_env(bucket.credentials_secret, token, is_optional=True))
+def _bucket_env(bucket: S3Bucket, *, is_optional: bool) -> list[Manifest]:
+    env: list[Manifest] = []
+    if (secret := bucket.credentials_secret) is not None:
+        env += secret_env(secret, {key: key for key in _CREDENTIALS[bucket.scheme]}, is_optional=is_optional)
+        if bucket.scheme == "s3":
+            env += secret_env(secret, {"AWS_SESSION_TOKEN": "AWS_SESSION_TOKEN"}, is_optional=True)
+    if bucket.account is not None:
+        env.append({"name": "AZURE_STORAGE_ACCOUNT_NAME", "value": bucket.account.replace("$", "$$")})
+    if bucket.ca_secret is not None:
+        env += secret_env(bucket.ca_secret, {"KV_STORE_CA": "ca.crt"}, is_optional=is_optional)
+    return env
 
 
 def secret_env(secret: str, keys: Mapping[str, str], *, is_optional: bool = False) -> list[Manifest]:

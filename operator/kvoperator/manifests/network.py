@@ -36,7 +36,7 @@ def allow_list_policy(
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": operator_namespace}},
         **_pods({"app.kubernetes.io/name": "kvoperator"}),
     }
-    jobs = _pods({"app.kubernetes.io/name": "kvcluster-snapshot"})
+    jobs = _pods({"app.kubernetes.io/name": names.SNAPSHOT_APP})
     members = _pods(names.selector_labels(cluster))
     rules = [_rule([members, operator, jobs, *allowed.clients], names.CLIENT_PORT)]
     if allowed.scrapers:  # a rule with an empty `from` would allow everyone

@@ -12,6 +12,7 @@ class ObservedJob:
     name: str
     target: str
     """Where the agent writes the snapshot, from its arguments."""
+    uid: str = ""
     is_owned: bool = True
     has_succeeded: bool = False
     has_failed: bool = False
@@ -22,3 +23,9 @@ class ObservedJob:
     """Termination message of the agent's container that ended last: one JSON object."""
     pod_message: str = ""
     """Why the agent has not started, such as a missing image or volume."""
+    held_pod: tuple[str, str] | None = None
+    """Name and uid of a pod whose agent has ended, but which goes on because of a sidecar."""
+
+    @property
+    def has_ended(self) -> bool:
+        return self.has_succeeded or self.has_failed

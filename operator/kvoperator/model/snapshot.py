@@ -1,11 +1,20 @@
 """KVSnapshot: its spec, and the location of its file."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
+from kvoperator.model.places import (
+    SCHEMES,
+    S3Bucket,
+    S3Object,
+    VolumeFile,
+    key_secret_of,
+    kind_of,
+    read_s3_bucket,
+)
 from kvoperator.model.reading import Reader, SpecError
-from kvoperator.model.spec import S3Bucket, S3Object, VolumeFile, read_s3_bucket
+from kvoperator.model.spec import PodAdditions, read_pod, read_resources
 
 __all__ = [
     "Artifact",
@@ -33,6 +42,12 @@ class SnapshotSpec:
     folder: str = ""
     """Folder on the volume, or prefix of the object's key."""
     s3: S3Bucket | None = None
+    is_compressed: bool = False
+    key_secret: str | None = None
+    service_account: str | None = None
+    pod: PodAdditions = field(default_factory=PodAdditions)
+    """Only its labels and annotations count."""
+    resources: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
     def file(self, namespace: str, name: str, uid: str) -> VolumeFile | S3Object:
         """The location of this snapshot's file.
@@ -42,9 +57,10 @@ class SnapshotSpec:
         """
         parts = (self.folder.strip("/"), namespace, self.cluster_name, f"{name}-{uid[:8]}.snapshot")
         path = "/".join(part for part in parts if part)
+        path += (".zst" if self.is_compressed else "") + (".age" if self.key_secret else "")
         if self.s3 is not None:
-            return S3Object(bucket=self.s3, key=path)
-        return VolumeFile(claim_name=self.pvc_claim or "", path=path)
+            return S3Object(bucket=self.s3, key=path, key_secret=self.key_secret)
+        return VolumeFile(claim_name=self.pvc_claim or "", path=path, key_secret=self.key_secret)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,11 +92,12 @@ def file_of_uri(uri: str, target: Mapping[str, object]) -> VolumeFile | S3Object
     reader = Reader(target, "spec.target")
     scheme, _, rest = uri.partition("://")
     place, _, path = rest.partition("/")
-    if scheme == "s3" and reader.has("s3") and path:
-        return S3Object(bucket=read_s3_bucket(reader.section("s3")), key=path)
+    kind, key_secret = kind_of(reader), key_secret_of(reader)
     if scheme == "pvc" and place and path:
-        return VolumeFile(claim_name=place, path=path)
-    raise SpecError("status.artifact.uri", uri, "an s3:// or pvc:// location that fits spec.target")
+        return VolumeFile(claim_name=place, path=path, key_secret=key_secret)
+    if scheme == SCHEMES[kind] and place and path:
+        return S3Object(bucket=read_s3_bucket(reader.section(kind), kind), key=path, key_secret=key_secret)
+    raise SpecError("status.artifact.uri", uri, "a location that fits spec.target")
 
 
 def parse_snapshot_spec(spec: Mapping[str, object]) -> SnapshotSpec:
@@ -91,25 +108,20 @@ def parse_snapshot_spec(spec: Mapping[str, object]) -> SnapshotSpec:
     """
     reader = Reader(spec, "spec")
     target = reader.section("target")
-    if target.has("pvc") == target.has("s3"):
-        raise SpecError("spec.target", None, "set to exactly one of pvc and s3")
-    cluster_name = reader.section("clusterRef").required_text("name")
-    deadline_s = reader.integer("activeDeadlineSeconds", 3600)
-    if target.has("pvc"):
-        pvc = target.section("pvc")
-        folder = pvc.text("path") or ""
-        if ".." in folder.split("/"):
-            raise SpecError(pvc.path("path"), folder, "a path without '..'")
-        return SnapshotSpec(
-            cluster_name=cluster_name,
-            active_deadline_s=deadline_s,
-            pvc_claim=pvc.required_text("claimName"),
-            folder=folder,
-        )
-    s3 = target.section("s3")
+    kind = kind_of(target)
+    place = target.section(kind)
+    folder = place.text("path" if kind == "pvc" else "prefix") or ""
+    if ".." in folder.split("/"):
+        raise SpecError(place.path("path" if kind == "pvc" else "prefix"), folder, "a path without '..'")
     return SnapshotSpec(
-        cluster_name=cluster_name,
-        active_deadline_s=deadline_s,
-        s3=read_s3_bucket(s3),
-        folder=s3.text("prefix") or "",
+        cluster_name=reader.section("clusterRef").required_text("name"),
+        active_deadline_s=reader.integer("activeDeadlineSeconds", 3600),
+        pvc_claim=place.required_text("claimName") if kind == "pvc" else None,
+        s3=None if kind == "pvc" else read_s3_bucket(place, kind),
+        folder=folder,
+        is_compressed=target.choice("compression", ("None", "Zstd"), "None") == "Zstd",
+        key_secret=key_secret_of(target),
+        service_account=reader.section("podTemplate").section("spec").text("serviceAccountName"),
+        pod=read_pod(reader.section("podTemplate")),
+        resources=read_resources(reader.section("resources")),
     )

@@ -1,6 +1,6 @@
 """The Job that takes one snapshot."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from kvoperator.manifests.agent import (
@@ -34,8 +34,13 @@ def snapshot_job(
     cluster: ClusterSpec,
     cluster_id: int,
     image: str,
+    bounded: Collection[str] = (),
 ) -> Manifest:
-    """Runs the agent against the client Service. The agent's termination message is the result."""
+    """Runs the agent against the client Service. The agent's termination message is the result.
+
+    Args:
+        bounded: The resources for which a LimitRange sets a minimum or a ratio.
+    """
     storage = storage_of(snapshot.file(namespace, name, uid), is_read_only=False)
     cluster_name = snapshot.cluster_name
     args = [
@@ -44,6 +49,8 @@ def snapshot_job(
         f"--target={storage.location}",
         *storage.args,
     ]
+    if snapshot.is_compressed:
+        args.append("--compress")
     mounts, volumes = list(storage.mounts), [{"name": "tmp", "emptyDir": {}}, *storage.volumes]
     if cluster.tls is not None:
         args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
@@ -55,7 +62,7 @@ def snapshot_job(
             secret_env(cluster.auth_secret, {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"})
         )
     labels = {
-        "app.kubernetes.io/name": "kvcluster-snapshot",
+        "app.kubernetes.io/name": names.SNAPSHOT_APP,
         "app.kubernetes.io/component": "snapshot",
         "app.kubernetes.io/part-of": "kvcluster",
         "app.kubernetes.io/managed-by": names.FIELD_MANAGER,
@@ -75,11 +82,16 @@ def snapshot_job(
                 env=env,
                 mounts=mounts,
                 pull_policy=cluster.image.pull_policy,
-                resources=_resources(cluster.resources),
+                resources=dict(snapshot.resources) or _resources(cluster.resources, bounded),
             )
         ],
         "volumes": volumes,
     }
+    metadata: Manifest = {"labels": {**snapshot.pod.labels, **labels} if snapshot.pod.labels else labels}
+    if snapshot.pod.annotations:
+        metadata["annotations"] = dict(snapshot.pod.annotations)
+    if snapshot.service_account:
+        pod["serviceAccountName"] = snapshot.service_account
     if cluster.image.pull_secrets:
         pod["imagePullSecrets"] = [{"name": secret} for secret in cluster.image.pull_secrets]
     if cluster.pod.tolerations:
@@ -99,18 +111,22 @@ def snapshot_job(
             # One retry covers a leader change or a lost node. If the second try fails too, more won't help.
             "backoffLimit": 1,
             "activeDeadlineSeconds": snapshot.active_deadline_s,
-            "template": {"metadata": {"labels": labels}, "spec": pod},
+            "template": {"metadata": metadata, "spec": pod},
         },
     }
 
 
-def _resources(members: Mapping[str, Mapping[str, str]]) -> Manifest:
-    """Requests and limits for the same resources as those of members, because a quota may demand them."""
+def _resources(members: Mapping[str, Mapping[str, str]], bounded: Collection[str]) -> Manifest:
+    """Requests and limits for the same resources as those of members, because a quota may demand them.
+
+    Where a LimitRange might refuse less, the agent takes what members have: it has admitted those.
+    """
     limits = members.get("limits", {})
-    requests = _at_most(_NEEDED, {**limits, **members.get("requests", {})})
-    limits = _at_most(_ENOUGH, limits)
+    requests = _at_most(_NEEDED, {**limits, **members.get("requests", {})}, bounded)
+    limits = _at_most(_ENOUGH, limits, bounded)
     return {key: dict(value) for key, value in (("requests", requests), ("limits", limits)) if value}
 
 
-def _at_most(most: Mapping[str, str], resources: Mapping[str, str]) -> Manifest:
+def _at_most(most: Mapping[str, str], resources: Mapping[str, str], bounded: Collection[str]) -> Manifest:
+    most = {name: value for name, value in most.items() if name not in bounded}
     return {name: min(value, most.get(name, value), key=parse_quantity) for name, value in resources.items()}

@@ -51,6 +51,8 @@ class ObservedSnapshot:
     job_problem: str = ""
     """Why the Job can't be created yet."""
     job: ObservedJob | None = None
+    bounded: frozenset[str] = frozenset()
+    """The resources for which a LimitRange sets a minimum or a ratio."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +107,7 @@ def _before_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) ->
             cluster=cluster.spec,
             cluster_id=cluster.cluster_id,
             image=observed.agent_image,
+            bounded=observed.bounded,
         )
         # The phase is written before the Job is created. The write fails if the KVSnapshot has changed since
         # it was read, and then no Job is created. The status names the Job only once it has been seen, which

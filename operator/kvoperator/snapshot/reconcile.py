@@ -11,7 +11,7 @@ from kvoperator.base.kind import Guard
 from kvoperator.base.metrics import Metrics
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event, EventRecorder
-from kvoperator.clients.kube import CLUSTERS, JOBS, PODS, SNAPSHOTS, KubeApi, Manifest
+from kvoperator.clients.kube import CLUSTERS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS, KubeApi, Manifest
 from kvoperator.clients.objects import container_exit, is_controlled_by
 from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.errors import (
@@ -76,14 +76,21 @@ class SnapshotReconciler:
         if snapshot is None or "deletionTimestamp" in snapshot["metadata"]:
             return None
         if (snapshot.get("status") or {}).get("phase") in _ENDED:
+            job = await self._cache.get(JOBS, namespace, names.snapshot_job_name(name))
+            if job is not None and not job_from(job, [], "").has_ended:
+                await self._release(namespace, await self._job(namespace, name, snapshot["metadata"]["uid"]))
             return None
         observed = await self._observe(snapshot)
         planned = self._plan(snapshot, observed)
+        if planned.requeue_after_s is not None and observed.job and not observed.job.has_ended:
+            await self._release(namespace, observed.job, is_retried=True)
         if planned.job is None and not merge_patch(snapshot.get("status"), dict(planned.status)):
             return planned.requeue_after_s
         await self._guard.confirm()
         try:
             written = await self._write_status(snapshot, planned)
+            if planned.requeue_after_s is None:
+                await self._release(namespace, observed.job)
             if planned.job is not None:
                 try:
                     await self._cache.create(JOBS, namespace, planned.job)
@@ -102,6 +109,23 @@ class SnapshotReconciler:
             return _RETRY_S
         return planned.requeue_after_s
 
+    async def _release(self, namespace: str, job: ObservedJob | None, *, is_retried: bool = False) -> None:
+        """End a pod that only a sidecar keeps running. If its Job stays, the Job starts another pod."""
+        if job is None or not job.is_owned or job.held_pod is None:
+            return
+        resource, (name, uid) = (PODS, job.held_pod) if is_retried else (JOBS, (job.name, job.uid))
+        await self._guard.confirm()
+        with contextlib.suppress(KubeConflictError, KubeNotFoundError):
+            await self._cache.delete(resource, namespace, name, uid=uid)
+
+    async def _bounded(self, namespace: str) -> frozenset[str]:
+        ranges: list[Manifest] = []
+        with contextlib.suppress(KubeRefusedError):  # The operator's rights may be older than the operator.
+            ranges = await self._kube.list(LIMIT_RANGES, namespace)
+        limits = [limit for one in ranges for limit in one["spec"].get("limits") or ()]
+        bounds = (limit.get(bound) or () for limit in limits for bound in ("min", "maxLimitRequestRatio"))
+        return frozenset(name for bound in bounds for name in bound)
+
     def _plan(self, snapshot: Manifest, observed: ObservedSnapshot) -> SnapshotPlan:
         now_s = self._clock()
         try:
@@ -114,6 +138,8 @@ class SnapshotReconciler:
         namespace, name = metadata["namespace"], metadata["name"]
         cluster_name = (snapshot["spec"].get("clusterRef") or {}).get("name", "")
         cluster, problem = await self._cluster(namespace, cluster_name)
+        job = await self._job(namespace, name, metadata["uid"])
+        is_due = job is None and cluster is not None and cluster.is_available
         return ObservedSnapshot(
             name=name,
             namespace=namespace,
@@ -124,7 +150,8 @@ class SnapshotReconciler:
             agent_image=self._agent_image,
             cluster=cluster,
             cluster_problem=problem,
-            job=await self._job(namespace, name, metadata["uid"]),
+            job=job,
+            bounded=await self._bounded(namespace) if is_due else frozenset(),
         )
 
     async def _cluster(self, namespace: str, name: str) -> tuple[SnapshotCluster | None, str]:
@@ -204,13 +231,18 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
     own = [pod for pod in pods if is_controlled_by(pod, job["metadata"]["uid"])]
     own.sort(key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
     agent_message, pod_message, is_running = "", "", False
+    held_pod, held_code = None, None
     for pod in own:
         pod_status: Mapping[str, Any] = pod.get("status") or {}
-        container: Mapping[str, Any] = next(iter(pod_status.get("containerStatuses") or ()), {})
+        containers = {one.get("name"): one for one in pod_status.get("containerStatuses") or ()}
+        container: Mapping[str, Any] = containers.pop("snapshot", {})
         state: Mapping[str, Any] = container.get("state") or {}
         ended = container_exit(container)
         if ended is not None and ended.message:
             agent_message = ended.message
+        has_sidecar = any("terminated" not in (one.get("state") or {}) for one in containers.values())
+        if ended is not None and has_sidecar and "deletionTimestamp" not in pod["metadata"]:
+            held_pod, held_code = (pod["metadata"]["name"], pod["metadata"]["uid"]), ended.code
         waiting = state.get("waiting") or {}
         is_running = is_running or "running" in state
         if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
@@ -220,12 +252,15 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         )
         if scheduled.get("status") == "False":
             pod_message = f"not scheduled: {scheduled.get('message') or ''}"
+    is_last_try = status.get("failed", 0) >= job.get("spec", {}).get("backoffLimit", 0)
     return ObservedJob(
+        uid=job["metadata"]["uid"],
+        held_pod=held_pod,
         name=job["metadata"]["name"],
         target=target_of(job),
         is_owned=is_controlled_by(job, owner_uid),
-        has_succeeded="Complete" in conditions or "SuccessCriteriaMet" in conditions,
-        has_failed="Failed" in conditions,
+        has_succeeded="Complete" in conditions or "SuccessCriteriaMet" in conditions or held_code == 0,
+        has_failed="Failed" in conditions or (bool(held_code) and is_last_try),
         failure=str(failed.get("reason") or ""),
         is_running=is_running,
         agent_message=agent_message,

@@ -132,3 +132,14 @@ def test_a_folder_hides_unfinished_files_and_deletes_abandoned_ones(tmp_path: Pa
     store.put("file", b"")
     assert [one.name for one in store.list()] == ["file"]
     assert sorted(os.listdir(tmp_path)) == ["file", "new.0123abcd.part"]
+
+
+def test_credentials_may_end_with_a_line_break_but_must_be_text(
+    mock: MockBucket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id\n")
+    s3(mock).put("file", b"")
+    assert "Credential=id/" in mock.authorization
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "\x01\xa2")
+    with pytest.raises(StoreError, match="AWS_ACCESS_KEY_ID is not plain text"):
+        s3(mock)

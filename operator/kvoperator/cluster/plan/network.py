@@ -128,7 +128,7 @@ def _what_to_allow(observed: Observed, limiting: str) -> str:
         f"connections are limited by {limiting}, and the operator allows nothing more. Set "
         f"spec.networkPolicy.allowedClients, or allow in your own policy: port {names.PEER_PORT} between the "
         f"pods {names.LABEL_CLUSTER}={observed.name}, and port {names.CLIENT_PORT} from clients, from the "
-        f"pods app.kubernetes.io/name=kvcluster-snapshot, and from the pods "
+        f"pods app.kubernetes.io/name={names.SNAPSHOT_APP}, and from the pods "
         f"app.kubernetes.io/name=kvoperator in namespace {observed.operator_namespace}"
     )
 
