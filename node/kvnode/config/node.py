@@ -101,6 +101,12 @@ class NodeConfig:
     quota_backend_bytes: int | None = flag(
         "0", "Refuse writes when the data exceeds this size. 0 means 2 GiB, -1 means no quota.", _quota
     )
+    quota_compaction: bool = flag(
+        "false", "When the data nears the quota, compact the oldest revisions instead of refusing writes."
+    )
+    quota_compaction_min_revisions: int = flag(
+        "100", "Revisions that --quota-compaction keeps, even if the quota is full.", at_least="0"
+    )
     nospace_auto_disarm: bool = flag(
         "true", "Clear the NOSPACE alarm when there is enough room again. If false, clear it by hand."
     )

@@ -44,6 +44,7 @@ from kvnode.server.upkeep.compaction import Compaction
 from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
+from kvnode.server.upkeep.quota_compaction import QuotaCompaction
 from kvnode.server.upkeep.saved_index import SavedIndex
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.data_dir import DataDirectory, Identity, OpenData
@@ -107,6 +108,7 @@ class Member:
             config, consensus, state, transport, calls, self.leadership, stats
         )
         self.disk = Disk(config, consensus, state, jobs, stats)
+        self._quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats)
         self._saved_index = SavedIndex(config, data, opened.log, state)
         self._compaction = Compaction(config, consensus, state, self._saved_index, jobs, stats)
         self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)
@@ -191,7 +193,7 @@ class Member:
                 cluster_changed=self._follow_cluster,
                 removed=self._removed,
                 compacted=self._compaction.start,
-                over_quota=self.disk.over_quota,
+                over_quota=self._quota_compaction.over_quota,
                 raise_level=Leveling(
                     consensus, self.state, self._transport, self.config.feature_level_delay_s
                 ).raise_level,
@@ -211,6 +213,7 @@ class Member:
         start("publishing this member's name", self._joining.publish)
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
+        start("keeping room in the quota", self._quota_compaction.keep_room)
         start("keeping the cluster version", partial(keep_cluster_version, self.consensus, state))
         start("saving the index", self._saved_index.keep_recent)
         start("keeping room on the disk", self.disk.keep_room)

@@ -88,6 +88,7 @@ class MemberStats:
         self.compaction_begun_s = 0.0
         self.compaction_slice_ms = Histogram(SLICE_BUCKETS_MS)
         self.compaction_ms = Histogram(COMPACTION_BUCKETS_MS)
+        self.quota_compactions = 0
         self.lease_renewed = 0
         self.lease_expired = 0
         self.peers: dict[int, PeerStats] = {}

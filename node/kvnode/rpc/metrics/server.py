@@ -90,6 +90,11 @@ def _requests(member: MemberPort) -> Iterator[Family]:
         "ReadIndex rounds that were not confirmed in time.",
         stats.slow_read_indexes,
     )
+    yield counter(
+        "kvnode_quota_compactions_total",
+        "Compactions that this member began because the data neared the quota.",
+        stats.quota_compactions,
+    )
     quota_bytes = member.config.quota_backend_bytes
     yield gauge(
         "etcd_server_quota_backend_bytes",

@@ -167,7 +167,7 @@ class Consensus:
             done(DiskStalledError())
             return
         if kind in _GROWING and not self._state.has_room_for(kind, payload):
-            self._reactions.over_quota(done)
+            self._reactions.over_quota(kind, payload, done, caller)
             return
         if kind in COMMAND_LEVELS and not self.replica.applier.features.allows(kind):
             self._propose_at_higher_level(kind, payload, done, caller)

@@ -122,6 +122,10 @@ class State:
             self._size_s = now_s
         return self._size_bytes
 
+    def forget_size(self) -> None:
+        """Measure the size again when it is next needed."""
+        self._size_s = -SIZE_AGE_S
+
     @property
     def db_size_in_use_bytes(self) -> int:
         """Bytes of the retained records; never 0 nor more than the size on disk, as clients expect."""
