@@ -1,0 +1,91 @@
+"""With --quota-compaction, real members take any number of overwrites."""
+
+import asyncio
+import os
+import re
+from pathlib import Path
+
+import pytest
+from kvclient import Client, errors
+from kvtest.processes import ClusterProcesses, wait_until
+
+MIB = 2**20
+NIGHTLY = pytest.mark.nightly
+
+
+def members(directory: Path, size: int, quota_bytes: int, **flags: str) -> ClusterProcesses:
+    given = {name.replace("_", "-"): value for name, value in flags.items()}
+    own = {"quota-backend-bytes": str(quota_bytes), "quota-compaction": "true"}
+    # With the longer timeout for requests that follows from this, a busy machine fails none.
+    return ClusterProcesses(directory, size, flags={**own, "election-timeout": "5000", **given})
+
+
+async def overwrite(cluster: ClusterProcesses, value_bytes: int, total_bytes: int, writers: int) -> None:
+    """Each writer overwrites its key as fast as it can, through one of the members."""
+
+    async def write(client: Client, key: str) -> None:
+        value = os.urandom(value_bytes)
+        for number in range(total_bytes // value_bytes // writers + 1):
+            value = number.to_bytes(4) + value[4:]
+            await client.put(key, value)
+        found = await client.get(key)
+        assert found is not None
+        assert found.value == value
+
+    async def through(position: int) -> None:
+        async with Client([cluster.endpoints[position]], timeout_s=60) as client:
+            await asyncio.gather(*(write(client, f"k{n}") for n in range(position, writers, len(cluster))))
+
+    await asyncio.gather(*map(through, range(len(cluster))))
+
+
+def compactions(cluster: ClusterProcesses) -> float:
+    pages = "".join(member.http_get("/metrics")[1] for member in cluster)
+    return sum(map(float, re.findall(r"^kvnode_quota_compactions_total (\S+)", pages, re.MULTILINE)))
+
+
+@pytest.mark.parametrize(
+    ("size", "quota_bytes", "value_bytes", "writers"),
+    [
+        pytest.param(1, MIB // 2, 1500, 32, id="small values"),
+        pytest.param(3, 8 * MIB, 40_000, 24, id="large values"),
+        pytest.param(3, MIB // 4, 100, 64, id="tiny values", marks=NIGHTLY),
+        pytest.param(3, 2**30 // 3, 1_000_000, 24, id="the quota of a volume of 1Gi", marks=NIGHTLY),
+    ],
+)
+async def test_overwrites_of_20_times_the_quota_are_all_accepted(
+    tmp_path: Path, size: int, quota_bytes: int, value_bytes: int, writers: int
+) -> None:
+    with members(tmp_path, size, quota_bytes) as cluster:
+        await overwrite(cluster, value_bytes, 20 * quota_bytes, writers)
+        logs = "".join(member.log_text for member in cluster)
+        assert "NOSPACE" not in logs
+        assert "compacted the history before revision" in logs
+        assert compactions(cluster) > 0
+
+
+async def test_a_policy_that_keeps_more_than_fits_does_not_stop_writes(tmp_path: Path) -> None:
+    """Users of etcd have reported that the quota fills although they keep only 25,000 revisions."""
+    policy = {"auto_compaction_mode": "revision", "auto_compaction_retention": "25000"}
+    with members(tmp_path, 1, 4 * MIB, **policy) as cluster:
+        await overwrite(cluster, 20_000, MIB, 1)
+        assert compactions(cluster) == 0, "history stays while there is room"
+        async with Client(cluster.endpoints, timeout_s=60) as client:
+            for number in range(50):  # half of the quota
+                await client.put(f"kept{number}", os.urandom(40_000))
+        await overwrite(cluster, 5_000, 8 * MIB, 8)
+
+
+async def test_the_minimum_is_kept_even_if_writes_are_refused(tmp_path: Path) -> None:
+    with members(tmp_path, 1, 2 * MIB, quota_compaction_min_revisions="1000") as cluster:
+        with pytest.raises(errors.NoSpaceError):
+            await overwrite(cluster, 20_000, 4 * MIB, 1)
+        assert compactions(cluster) == 0
+
+        # A member that is full already recovers by itself once it may compact.
+        cluster[0].flags["quota-compaction-min-revisions"] = "10"
+        cluster[0].terminate()
+        cluster[0].start()
+        wait_until(lambda: "clearing the NOSPACE alarm" in cluster[0].log_text, what="room")
+        cluster[0].wait_serving()
+        await overwrite(cluster, 20_000, 4 * MIB, 1)
