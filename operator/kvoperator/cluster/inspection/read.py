@@ -11,6 +11,7 @@ from kvoperator.model import names
 from kvoperator.model.inspection import CertificateReason, Finding, Inspection
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.tls import peer_secret
 
 __all__ = ["inspect_certificates"]
 
@@ -18,7 +19,7 @@ __all__ = ["inspect_certificates"]
 async def inspect_certificates(
     cache: Cache, spec: ClusterSpec, observed: Observed, now_s: float, *, is_second_look: bool
 ) -> Inspection | None:
-    """None for a cluster without TLS."""
+    """None if neither clients nor peers use TLS."""
     uses = _uses(spec, observed)
     if not uses:
         return None
@@ -34,19 +35,17 @@ async def inspect_certificates(
 
 def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
     tls, cluster, namespace = spec.tls, observed.name, observed.namespace
-    if tls is None:
+    if tls is None and not observed.has_new_defaults:
         return []
     domain = f"{names.headless_name(cluster)}.{namespace}.svc"
     hosts = tuple(f"{names.pod_name(cluster, ordinal)}.{domain}" for ordinal in range(spec.replicas))
+    of_peers = tls.peer_secret if tls else peer_secret(cluster)
+    peers = Use(secret=of_peers, trusted_by=of_peers, usages=("serverAuth", "clientAuth"), hosts=hosts)
+    if tls is None:
+        return [peers]
     service = f"{cluster}.{namespace}.svc"
     uses = [
-        Use(
-            secret=tls.peer_secret,
-            trusted_by=tls.peer_secret,
-            usages=("serverAuth", "clientAuth"),
-            hosts=hosts,
-            peer_name=tls.peer_host_name,
-        ),
+        replace(peers, peer_name=tls.peer_host_name),
         Use(
             secret=tls.client_secret,
             trusted_by=tls.operator_secret,
@@ -55,7 +54,7 @@ def _uses(spec: ClusterSpec, observed: Observed) -> list[Use]:
             service_names=(service, f"{service}.cluster.local", f"{cluster}.{namespace}", cluster),
         ),
     ]
-    if tls.requires_client_certificate:
+    if tls.requires_client_certificate or tls.managed is not None:
         uses.append(Use(secret=tls.operator_secret, trusted_by=tls.client_secret, usages=("clientAuth",)))
     return uses
 
