@@ -1,5 +1,7 @@
 """The operator's Prometheus metrics, about itself and about its clusters."""
 
+from collections.abc import Mapping
+
 from kvnode import __version__
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
@@ -69,6 +71,17 @@ class Metrics:
             labels,
             registry=self.registry,
         )
+        self._expiry = Gauge(
+            "kvoperator_cluster_certificate_expiry_seconds",
+            "When a Secret's certificate, or an authority above it, expires, in seconds since the epoch.",
+            [*labels, "secret"],
+            registry=self.registry,
+        )
+
+    def show_expiries(self, namespace: str, name: str, expiries_s: Mapping[str, float]) -> None:
+        self._expiry.remove_by_labels({"namespace": namespace, "name": name})
+        for secret, expiry_s in expiries_s.items():
+            self._expiry.labels(namespace, name, secret).set(expiry_s)
 
     def show(self, namespace: str, name: str, status: ClusterStatus, wanted: int | None) -> None:
         """Update the metrics of a cluster after a pass."""
@@ -103,5 +116,6 @@ class Metrics:
             self._ready,
             self._operation,
             self._condition,
+            self._expiry,
         ):
             gauge.remove_by_labels({"namespace": namespace, "name": name})

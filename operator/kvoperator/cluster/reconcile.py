@@ -24,6 +24,7 @@ from kvoperator.cluster.execute import (
     is_refusal,
     key_of,
 )
+from kvoperator.cluster.inspection.read import inspect_certificates
 from kvoperator.cluster.lanes.table import Lane, all_lanes
 from kvoperator.cluster.memory import Memory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
@@ -138,7 +139,13 @@ class _Pass:
         tools, now_s = self._tools, self._tools.clock()
         spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         observed = await observe(kube, tools.connect, cluster, spec, tools.default_images, now_s)
-        observed = replace(observed, operator_namespace=tools.operator_namespace)
+        certificates = await inspect_certificates(
+            tools.cache, spec, observed, now_s, is_second_look=kube is not tools.cache
+        )
+        tools.metrics.show_expiries(
+            self._namespace, self._name, certificates.expiries_s if certificates else {}
+        )
+        observed = replace(observed, operator_namespace=tools.operator_namespace, certificates=certificates)
         observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await self._memory.warnings.add_to(observed, spec)
         observed = self._memory.with_refused_growth(observed, spec, now_s)

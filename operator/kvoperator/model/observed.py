@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import NewType
 
+from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.status import Images, PreviousStatus
 from kvoperator.model.transport import ObservedTls, Transport
@@ -272,6 +273,8 @@ class Observed:
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     tls: ObservedTls = field(default_factory=ObservedTls)
+    certificates: Inspection | None = None
+    """None if neither clients nor peers use TLS."""
     shares_authority: bool | None = False
     """The same authority signs the certificates of clients and of peers. None if the operator can't tell."""
 

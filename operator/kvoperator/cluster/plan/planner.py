@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from kvoperator.cluster.plan import (
     bootstrap,
+    certificate_faults,
     copies,
     evidence,
     hibernation,
@@ -147,6 +148,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     membership.shrink,
     membership.grow,
     # Restart members only when the membership is as specified.
+    certificate_faults.hold_restarts,
     upgrade.prepare,
     rollout.roll_out,
     upgrade.conclude,

@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from kvoperator.cluster.plan.bootstrap import last_known_members
+from kvoperator.cluster.plan.causes import with_cause
+from kvoperator.cluster.plan.certificate_faults import certificate_conditions
 from kvoperator.cluster.plan.decision import KEEP, START_S, Context, Decision
 from kvoperator.cluster.plan.hibernation import with_hibernation
 from kvoperator.cluster.plan.network import network_hint, peer_port_problem, policies_respected
@@ -62,6 +64,7 @@ def report(
         cluster_id = decision.cluster_id
     upgrade = context.upgrade if decision.upgrade is KEEP else decision.upgrade
     is_late = operation is not None and context.now_s >= operation.deadline_s
+    of_lanes = (*certificate_conditions(observed.certificates, observed.generation), *of_lanes)
     conditions = (
         _spec_valid(observed),
         _paused(context),
@@ -71,7 +74,7 @@ def report(
         _storage(context, decision),
         _peers_protected(context),
         policies_respected(context.spec, observed),
-        _ready(context, decision, available, degraded),
+        with_cause(context, _ready(context, decision, available, degraded), of_lanes),
         *upgrade_conditions(context, upgrade),
         *of_lanes,
     )
