@@ -1,0 +1,127 @@
+"""`kubectl get` shows the reason of Ready, which must say why members don't run."""
+
+from dataclasses import replace
+
+import pytest
+from kvoperator.clients.kube import PODS, STATEFUL_SETS
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.model import names
+from kvoperator.model.conditions import Condition
+from kvtest.operator.mistakes import annotate, lose_node, settled, turns
+from kvtest.operator.world import NAME, NAMESPACE, World
+
+
+def waiting(reason: str, **more: object) -> dict[str, object]:
+    container = {"name": names.CONTAINER, "image": "node:typo", "state": {"waiting": {"reason": reason}}}
+    return {"containerStatuses": [container | more]}
+
+
+def crashed(**ended: object) -> dict[str, object]:
+    return waiting("CrashLoopBackOff", lastState={"terminated": ended})
+
+
+def unscheduled(message: str) -> dict[str, object]:
+    return {"conditions": [{"type": "PodScheduled", "status": "False", "message": message}]}
+
+
+FAILED_INIT = {"name": "restore", "state": {"terminated": {"exitCode": 1, "message": "no such key"}}}
+NO_SECRET = 'MountVolume.SetUp failed for volume "extra" : secret "typo" not found'
+#: By reason: the pod's status, the kubelet's warning, and words that the message must have.
+STUCK = {
+    "ImagePullFailed": (waiting("ImagePullBackOff"), "", "node:typo"),
+    "CrashLoop": (crashed(exitCode=2, message="unknown flag"), "", "unknown flag"),
+    "OutOfMemory": (crashed(exitCode=137, reason="OOMKilled"), "", "OOMKilled"),
+    "ContainerFailed": (waiting("CreateContainerConfigError"), "", "CreateContainerConfigError"),
+    "InitFailed": ({"initContainerStatuses": [FAILED_INIT]}, "", "no such key"),
+    "Unschedulable": (unscheduled("3 Insufficient cpu"), "", "Insufficient cpu"),
+    "VolumePending": (unscheduled("pod has unbound immediate PersistentVolumeClaims"), "", "unbound"),
+    "SecretMissing": (waiting("ContainerCreating"), NO_SECRET, '"typo"'),
+    "MountFailed": (waiting("ContainerCreating"), "AttachVolume.Attach failed", "Attach failed"),
+}
+
+
+def shown(world: World) -> tuple[str, str]:
+    return world.condition("Ready")["status"], world.condition("Ready")["reason"]
+
+
+@pytest.mark.parametrize("when", ["new", "scaled", "restarted"])
+@pytest.mark.parametrize("reason", STUCK)
+async def test_a_pod_that_is_stuck(reason: str, when: str) -> None:
+    status, warning, words = STUCK[reason]
+    world = World(5, replicas=1) if when == "new" else await settled(1 if when == "scaled" else 3)
+    run_kubelet = world.run_kubelet
+
+    def stick(pod) -> None:
+        if pod["metadata"]["uid"] in world.processes or "deletionTimestamp" in pod["metadata"]:
+            run_kubelet(pod)
+            return
+        world.kube.update(PODS, pod, lambda one: one.update(status={"phase": "Pending", **status}))
+        if warning:
+            world._warn(pod, "FailedMount", warning)
+
+    world.run_kubelet = stick
+    if when == "scaled":
+        world.set_replicas(3)
+    elif when == "restarted":
+        annotate(world, names.ANNOTATION_RESTARTED_AT, "now")
+    await turns(world, 12, seconds=3)
+    assert shown(world) == ("False", reason)
+    assert words in world.condition("Ready")["message"]
+
+
+async def test_an_unknown_storage_class() -> None:
+    world = World(5, spec={"storage": {"size": "1Gi", "storageClassName": "fst"}})
+    world.missing_classes.add("fst")
+    await turns(world, 12, seconds=3)
+    assert shown(world) == ("False", "StorageClassMissing")
+
+
+async def test_a_quota() -> None:
+    world = World(5)
+    world.max_claims = 0
+    await turns(world, 12, seconds=3)
+    assert shown(world) == ("False", "QuotaExceeded")
+
+
+async def test_a_policy_that_refuses_pods() -> None:
+    world = World(5)
+    world.run_stateful_set = lambda: None
+    await turns(world, 8)
+    world._warn(world.kube.find(STATEFUL_SETS, NAMESPACE, NAME), "FailedCreate", "violates PodSecurity")
+    await turns(world, 6, seconds=5)
+    assert shown(world) == ("False", "Refused")
+
+
+async def test_a_snapshot_that_does_not_exist() -> None:
+    world = World(5, spec={"bootstrap": {"restore": {"snapshotRef": {"name": "typo"}}}})
+    await turns(world, 3)
+    assert shown(world) == ("False", "SnapshotMissing")
+
+
+async def test_a_lost_node() -> None:
+    world = await settled()
+    lose_node(world, "demo-2")
+    await turns(world, 3)
+    assert shown(world) == ("False", "NodeLost")
+
+
+async def test_a_normal_start_shows_no_fault() -> None:
+    world, seen = World(21, replicas=1), set()
+    for _ in range(30):
+        await turns(world, 1)
+        seen.add(world.condition("Ready").get("reason"))
+    assert seen <= {None, "Bootstrapping", "Reconciling", "PodsNotReady", "AllGood"}
+
+
+@pytest.mark.parametrize(("kind", "status"), [("Watered", "False"), ("CertificatesFresh", "True")])
+async def test_a_false_condition_of_any_lane_is_shown(kind: str, status: str) -> None:
+    async def propose(_context, _kube) -> Proposal:
+        dry = Condition(type=kind, status="False", reason="Dry", message="no rain", observed_generation=1)
+        return Proposal(conditions=(dry,))
+
+    world = await settled(1)
+    lanes: dict[str, Lane] = world.reconciler._lanes
+    lanes["garden"] = replace(lanes["children"], propose=propose)
+    await turns(world, 1)
+    assert (shown(world), world.condition("Ready")["message"]) == ((status, "Dry"), "no rain")
