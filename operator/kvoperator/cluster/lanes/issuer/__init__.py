@@ -1,0 +1,1 @@
+"""The lane that asks cert-manager for the certificates of a cluster with `tls.issuerRef`."""

@@ -1,0 +1,61 @@
+"""The entry of this lane in the table. It makes no request for a cluster that never had an issuer."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import SECRETS, KubeReader, ResourceType
+from kvoperator.cluster.lanes.issuer.plan import Apply, Delete, Found, IssuerCondition, is_ready, plan_issuer
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import KubeNotFoundError, KubeRefusedError
+from kvoperator.manifests.issuer import API_VERSION
+from kvoperator.model import names, tls
+
+__all__ = ["CERTIFICATES", "LANE"]
+
+CERTIFICATES: Final = ResourceType(API_VERSION, "certificates", "Certificate")
+_REQUESTS: Final = ResourceType(API_VERSION, "certificaterequests", "CertificateRequest")
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
+    observed, managed = context.observed, context.spec.tls.managed if context.spec.tls else None
+    has_issuer = managed is not None and managed.issuer is not None
+    if not has_issuer and all(one.type != IssuerCondition.READY for one in observed.status.conditions):
+        return Proposal()
+    try:
+        found = await _read(tools.kube, observed.namespace, observed.name)
+    except KubeNotFoundError:
+        found = Found(is_installed=False)
+    except KubeRefusedError as error:
+        found = Found(refusal=str(error))
+    return plan_issuer(context, found)
+
+
+async def _read(kube: KubeReader, namespace: str, cluster: str) -> Found:
+    labels = names.common_labels(cluster, "certificate")
+    listed = await kube.list(CERTIFICATES, namespace, labels=labels)
+    own, certificates, secrets = {one["metadata"]["name"]: one for one in listed}, {}, {}
+    for name in (tls.peer_secret(cluster), tls.server_secret(cluster), tls.operator_secret(cluster)):
+        if certificate := own.get(name) or await kube.get(CERTIFICATES, namespace, name):
+            certificates[name] = certificate
+        elif secret := await kube.get(SECRETS, namespace, name):
+            secrets[name] = secret
+    are_ready = all(map(is_ready, certificates.values()))
+    requests = [] if are_ready else await kube.list(_REQUESTS, namespace, labels=labels)
+    return Found(certificates=certificates, secrets=secrets, requests=requests)
+
+
+async def _act(action: Apply | Delete, context: Context, tools: Tools) -> Sequence[Event]:
+    namespace = context.observed.namespace
+    if isinstance(action, Delete):
+        await tools.kube.delete(CERTIFICATES, namespace, action.name, uid=action.uid)
+    else:
+        await tools.kube.apply(action.manifest, resource_version=action.version)
+    tools.cache.forget_secrets(namespace)
+    return []
+
+
+LANE: Final[Lane[Apply | Delete]] = Lane(propose_live=_propose, act=_act, conditions=(IssuerCondition.READY,))

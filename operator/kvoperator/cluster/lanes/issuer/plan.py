@@ -1,0 +1,158 @@
+"""Which Certificates of cert-manager a cluster needs, and why they aren't issued."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final
+
+from kvoperator.cluster.plan.changes import Change, Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.manifests.issuer import certificates
+from kvoperator.manifests.metadata import Manifest, drift
+from kvoperator.model import names
+from kvoperator.model.conditions import condition
+from kvoperator.model.status import from_timestamp
+
+__all__ = ["Apply", "Delete", "Found", "IssuerCondition", "is_ready", "plan_issuer"]
+
+_PATIENCE_S: Final = 30.0
+"""cert-manager gives a new Certificate a status within seconds."""
+_LOOK_AGAIN_S: Final = 2.0
+"""No watch reports Certificates, because their kind may not exist."""
+
+
+class IssuerCondition(StrEnum):
+    READY = "IssuerReady"
+
+
+class _Reason(StrEnum):
+    CERT_MANAGER_MISSING = "CertManagerMissing"
+    ISSUED = "Issued"
+    ISSUER_MISSING = "IssuerMissing"
+    ISSUING_FAILED = "IssuingFailed"
+    NAME_TAKEN = "NameTaken"
+    PENDING = "Pending"
+    REFUSED = "Refused"
+
+
+@dataclass(frozen=True, slots=True)
+class Apply:
+    manifest: Manifest
+    version: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    name: str
+    uid: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Found:
+    """The objects that have the names which the cluster needs."""
+
+    is_installed: bool = True
+    refusal: str = ""
+    """Why the operator may not read them."""
+    certificates: Mapping[str, Manifest] = field(default_factory=dict)
+    secrets: Mapping[str, Manifest] = field(default_factory=dict)
+    """Only those without a Certificate."""
+    requests: Sequence[Manifest] = ()
+    """CertificateRequests, if a Certificate isn't ready. Only they say what is wrong with the issuer."""
+
+
+def plan_issuer(context: Context, found: Found) -> Proposal[Apply | Delete]:
+    wanted, cluster = certificates(context.spec, context.observed), context.observed.name
+
+    def report(reason: _Reason, message: str, *changes: Change[Apply | Delete]) -> Proposal[Apply | Delete]:
+        is_well, generation = reason is _Reason.ISSUED, context.observed.generation
+        shown = (condition(IssuerCondition.READY, is_well, reason, message, generation=generation),)
+        if reason is _Reason.PENDING:
+            return Proposal(changes=changes, conditions=shown, requeue_after_s=_LOOK_AGAIN_S)
+        return Proposal(conditions=shown)
+
+    if not wanted:
+        own = (one["metadata"] for one in found.certificates.values() if _is_of(cluster, one))
+        changes = [_change(Delete(one["name"], one["uid"]), one["name"], "deleting") for one in own]
+        # The condition reminds the next pass to look for Certificates.
+        return report(_Reason.PENDING, changes[0].description, *changes) if changes else Proposal()
+    if found.refusal:
+        return report(_Reason.REFUSED, found.refusal)
+    if not found.is_installed:
+        message = "tls.issuerRef needs cert-manager, but Kubernetes doesn't know its kind Certificate"
+        return report(_Reason.CERT_MANAGER_MISSING, f"{message}. Install it, or use tls.managed alone")
+    for kind, objects in (("Certificate", found.certificates), ("Secret", found.secrets)):
+        for name, one in objects.items():
+            if not _is_of(cluster, one):
+                message = f"the operator needs the name of {kind} {name}, which it did not make"
+                return report(_Reason.NAME_TAKEN, f"{message}. Delete that {kind}")
+    if changes := list(_corrections(wanted, found)):
+        return report(_Reason.PENDING, changes[0].description, *changes)
+    for name, one in found.certificates.items():
+        if not is_ready(one):
+            return report(*_why_unready(name, one, found.requests, context.now_s))
+    return report(_Reason.ISSUED, "cert-manager renews the certificates")
+
+
+def is_ready(certificate: Manifest) -> bool:
+    ready, generation = _condition(certificate, "Ready"), certificate["metadata"].get("generation")
+    return ready.get("status") == "True" and ready.get("observedGeneration", generation) == generation
+
+
+def _is_of(cluster: str, obj: Manifest) -> bool:
+    return (
+        names.common_labels(cluster, "certificate").items() <= (obj["metadata"].get("labels") or {}).items()
+    )
+
+
+def _change(action: Apply | Delete, name: str, verb: str) -> Change[Apply | Delete]:
+    # The API server refuses the change if the object is no longer the one that was read.
+    description = f"{verb} Certificate {name}"
+    return Change(action=action, subject=name, description=description, needs_second_look=False)
+
+
+def _corrections(wanted: Sequence[Manifest], found: Found) -> Iterator[Change[Apply | Delete]]:
+    for manifest in wanted:
+        name = manifest["metadata"]["name"]
+        live = found.certificates.get(name)
+        if live is None or drift(manifest, live) is not None:
+            yield _change(
+                Apply(manifest, live["metadata"]["resourceVersion"] if live else None), name, "applying"
+            )
+
+
+def _condition(obj: Manifest, kind: str) -> Mapping[str, Any]:
+    conditions = (obj.get("status") or {}).get("conditions") or ()
+    return next((one for one in conditions if one.get("type") == kind), {})
+
+
+def _why_unready(
+    name: str, certificate: Manifest, requests: Sequence[Manifest], now_s: float
+) -> tuple[_Reason, str]:
+    if not certificate.get("status") and _age_s(certificate, now_s) > _PATIENCE_S:
+        return (
+            _Reason.CERT_MANAGER_MISSING,
+            f"nothing handles Certificate {name}. Check that cert-manager runs",
+        )
+    own = (
+        one
+        for one in requests
+        if any(
+            owner["uid"] == certificate["metadata"]["uid"]
+            for owner in one["metadata"].get("ownerReferences", ())
+        )
+    )
+    request = min(own, key=lambda one: _age_s(one, now_s), default=None)
+    ready = _condition(request or {}, "Ready")
+    if request is None or ready.get("status") == "True":
+        return _Reason.PENDING, f"waiting for cert-manager to issue Certificate {name}"
+    issuer, said = certificate["spec"]["issuerRef"], ready.get("message") or "no answer"
+    message = f"{issuer['kind']} {issuer['name']} has not issued Certificate {name}: {said}"
+    if said.startswith(f'Referenced "{issuer["kind"]}" not found'):
+        return _Reason.ISSUER_MISSING, message
+    has_failed = ready.get("reason") in ("Failed", "Denied") or _age_s(request, now_s) > _PATIENCE_S
+    return _Reason.ISSUING_FAILED if has_failed else _Reason.PENDING, message
+
+
+def _age_s(obj: Manifest, now_s: float) -> float:
+    return now_s - from_timestamp(obj["metadata"].get("creationTimestamp"))
