@@ -176,7 +176,7 @@ async def test_a_drifted_user_is_corrected_and_shown(world: World) -> None:
 async def test_a_drifted_password_of_root_is_shown_until_the_secret_has_it(world: World) -> None:
     pods = pod_uids(world)
     world.accounts.change(auth.SetPassword("root", "by hand"))
-    await turns(world, 3)
+    await turns(world, 3, seconds=10)
     assert world.condition("AuthenticationReady")["reason"] == "PasswordDrifted"
     assert world.condition("Ready")["reason"] == "PasswordDrifted"
     assert "demo-root" in world.condition("Ready")["message"]

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvclient.tokens import Credentials
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import SECRETS, Manifest
+from kvoperator.clients.kube import CLUSTERS, SECRETS, Manifest
 from kvoperator.errors import MemberError
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.model import auth
@@ -15,7 +15,15 @@ from kvoperator.user.status import USERS
 if TYPE_CHECKING:
     from kvtest.operator.world import World
 
-__all__ = ["Accounts", "add_user", "read_secret", "set_secret", "simulated_accounts", "user_condition"]
+__all__ = [
+    "Accounts",
+    "add_user",
+    "read_secret",
+    "set_secret",
+    "simulated_accounts",
+    "unmet_promise",
+    "user_condition",
+]
 
 NAMESPACE = "apps"
 
@@ -149,3 +157,23 @@ def set_secret(world: "World", name: str, values: dict[str, str]) -> None:
         world.kube.put(SECRETS, secret)
     else:
         world.kube.update(SECRETS, live, lambda one: one.update(data=secret["data"]))
+
+
+def unmet_promise(world: "World") -> str:
+    """What doesn't yet work as the KVUsers and the Secrets say; empty if all does."""
+    cluster, accounts = world.kube.find(CLUSTERS, NAMESPACE, "demo"), world.accounts
+    if cluster is None or not cluster["spec"].get("auth", {}).get("managed"):
+        return ""
+    users = [one["metadata"]["name"] for one in world.kube.all(USERS, NAMESPACE)]
+    for user, name in [("root", "demo-root"), ("root", "demo-root-applied"), *zip(users, users, strict=True)]:
+        secret = read_secret(world, name)
+        if secret.get("username") != user or not accounts.accepts(user, secret["password"]):
+            return f"Secret {name} doesn't work"
+    for user in users:
+        role = f"kvuser:{user}"
+        wanted = {(f"/{user}/".encode(), f"/{user}0".encode()): "readwrite"}
+        if accounts.roles[user] != {role} or accounts.permissions[role] != wanted:
+            return f"{user} has the wrong permissions"
+        if user_condition(world, user).get("status") != "True":
+            return f"KVUser {user} is not ready: {user_condition(world, user)}"
+    return "" if accounts.is_enabled else "authentication is off"

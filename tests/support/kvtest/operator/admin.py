@@ -21,13 +21,16 @@ from kvoperator.clients.kube import (
     DISRUPTION_BUDGETS,
     NETWORK_POLICIES,
     PODS,
+    SECRETS,
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
     Manifest,
     ResourceType,
 )
-from kvoperator.model import names
+from kvoperator.model import auth, names
+from kvoperator.user.status import USERS
+from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
 __all__ = ["ACTS", "Administrator", "recover", "spend_day"]
@@ -313,6 +316,37 @@ class Administrator:
         world.kube.mark_deleted(PODS, pod)
         return f"etcdctl member add, then deletes {pod['metadata']['name']} and its volume"
 
+    # -- users -----------------------------------------------------------------
+
+    def _change_users(self) -> str:
+        """Turn managed authentication on. Later, add and delete KVUsers, and change them by hand."""
+        world, name = self.world, self.random.choice(["shop", "mail"])
+        user, accounts = world.kube.find(USERS, NAMESPACE, name), world.accounts
+        if "auth" not in self._cluster()["spec"]:
+            world.change_spec({"auth": {"managed": True}})
+            return "sets auth.managed"
+        if user is None:
+            add_user(world, name, passwordGracePeriodSeconds=20)
+            return f"applies KVUser {name}"
+        changes = [auth.SetPassword(name, "by hand"), auth.GrantRole(name, "root"), auth.DeleteUser(name)]
+        if name in accounts.roles and self.random.random() < 0.7:
+            accounts.change(change := self.random.choice(changes))
+            return f"etcdctl: {change}"
+        world.kube.mark_deleted(USERS, user)
+        return f"deletes KVUser {name}"
+
+    def _change_secret(self) -> str:
+        """Change a password, or delete a Secret. One copy of root's present password must remain."""
+        world, name = self.world, self.random.choice(["demo-root", "shop", "mail"])
+        secret = world.kube.find(SECRETS, NAMESPACE, name)
+        if secret is None or world.kube.find(SECRETS, NAMESPACE, "demo-root-applied") is None:
+            return ""
+        if self.random.random() < 0.3:
+            world.kube.remove(SECRETS, secret)
+            return f"deletes Secret {name}"
+        set_secret(world, name, {"password": str(self.random.random())})
+        return f"changes the password in Secret {name}"
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -347,6 +381,8 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "remove a member": Administrator._remove_member,
     "add a member": Administrator._add_member,
     "replace a member in the wrong order": Administrator._replace_in_wrong_order,
+    "change users": Administrator._change_users,
+    "change a password": Administrator._change_secret,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
@@ -381,6 +417,13 @@ async def _spend_day(world: World, steps: int) -> None:
         if world.random.random() < 0.01:
             world.set_replicas(world.random.choice([1, 3, 5]))
     await recover(administrator)
+    for _ in range(30):
+        if not unmet_promise(world):
+            return
+        world.now_s += 5
+        world.run_controllers()
+        await world.operator_pass()
+    raise InvariantError(unmet_promise(world))
 
 
 async def recover(administrator: Administrator) -> None:

@@ -35,6 +35,8 @@ from kvoperator.clients.kube import (
 from kvoperator.errors import KubeError, KubeUnavailableError, MemberError
 from kvoperator.model import names
 from kvoperator.snapshot.reconcile import SnapshotReconciler
+from kvoperator.user.status import USERS
+from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.copies import become_copy
 from kvtest.operator.world import (
     CRASHING_VERSION,
@@ -523,6 +525,30 @@ async def _until_deleted(world: FailpointWorld) -> None:
         world.run_claim_controller()
 
 
+async def _until_users_work(world: FailpointWorld) -> None:
+    for _ in range(MAX_PASSES):
+        await world.turn()
+        if world.is_settled() and not unmet_promise(world):
+            return
+    raise InvariantError(unmet_promise(world) or f"not settled: {world.describe()}")
+
+
+def _add_user(world: FailpointWorld) -> None:
+    add_user(world, passwordGracePeriodSeconds=3)
+
+
+async def _life_of_user(world: FailpointWorld) -> None:
+    await _until_users_work(world)
+    set_secret(world, "shop", {"password": "new"})
+    await _until_users_work(world)
+    _require(world.accounts.accepts("shop", "new"), "the new password is lost")
+    world.kube.mark_deleted(USERS, next(world.kube.all(USERS, NAMESPACE)))
+    await world.until_settled()
+    left = [*world.kube.all(USERS, NAMESPACE), *world.accounts.permissions, *world.accounts.roles]
+    _require(left == ["root"], f"left after the deletion: {left}")
+
+
+_MANAGED_AUTH: Final = {"auth": {"managed": True}}
 _FROM_SNAPSHOT: Final = {"bootstrap": {"restore": {"snapshotRef": {"name": SNAPSHOT}}}}
 _DELETE_VOLUMES: Final = {"storage": {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}}
 
@@ -607,6 +633,35 @@ OPERATIONS: Final = (
         begin=_copied(2, has_status=True, has_workload=True, has_pods=True),
         replicas=3,
         may_be_away=1,
+    ),
+    Operation(
+        name="create with authentication and a user",
+        begin=_add_user,
+        replicas_before=0,
+        replicas=1,
+        spec=_MANAGED_AUTH,
+        run=_until_users_work,
+    ),
+    Operation(
+        name="turn authentication on",
+        begin=_changed(_MANAGED_AUTH),
+        replicas=3,
+        may_be_away=1,
+        run=_until_users_work,
+    ),
+    Operation(
+        name="authentication: change the password of root",
+        begin=lambda world: set_secret(world, "demo-root", {"password": "new"}),
+        replicas=3,
+        spec=_MANAGED_AUTH,
+        run=_until_users_work,
+    ),
+    Operation(
+        name="authentication: add a user, change its password, delete it",
+        begin=_add_user,
+        replicas=3,
+        spec=_MANAGED_AUTH,
+        run=_life_of_user,
     ),
     Operation(name="take a snapshot", begin=_ask_for_snapshot, replicas=3, run=_take_snapshot),
     Operation(

@@ -1,0 +1,122 @@
+"""The guide to users, with its own manifests and commands. Its cluster is called ``store`` here."""
+
+import base64
+import json
+
+import pytest
+import yaml
+from kvtest.documents import blocks
+from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes, condition, eventually, run
+from kvtest.e2e.pods import restricted_pod
+from kvtest.e2e.timeline import Timeline
+
+APPLICATION = """
+import json, time
+import kvclient
+
+client, failed, pause_s, count = kvclient.Client.from_env(), [], 0.0, 0
+client.put("/shop/count", "0")
+last_s = time.monotonic()
+while True:
+    print(json.dumps({"count": count, "failed": failed[:5], "pause_s": pause_s}), flush=True)
+    try:
+        client.put("/shop/count", str(count + 1))
+        count += 1
+        pause_s, last_s = max(pause_s, time.monotonic() - last_s), time.monotonic()
+    except kvclient.KvClientError as error:
+        failed.append(str(error))
+    time.sleep(0.05)
+"""
+
+
+def guide(language: str) -> list[str]:
+    found = (one for one in blocks(language) if one.document == "docs/guides/users.md")
+    return [one.text.replace("demo", "store") for one in found]
+
+
+def shell(workload: Kubernetes, text: str) -> str:
+    text = text.replace("kubectl ", f"kubectl -n {workload.namespace} ")
+    return run(("bash", "-eo", "pipefail", "-c", text), timeout_s=310)
+
+
+def secret(workload: Kubernetes, name: str) -> dict[str, str]:
+    return {
+        key: base64.b64decode(value).decode() for key, value in workload.get("secret", name)["data"].items()
+    }
+
+
+def progress(workload: Kubernetes) -> JsonObject:
+    return json.loads(workload.kubectl("logs", "shop", "--tail=1") or "{}")
+
+
+def pod(name: str, image: str, command: list[str] | None) -> JsonObject:
+    made, example = (
+        restricted_pod(name, image=image, command=command, node=None),
+        yaml.safe_load(guide("yaml")[1]),
+    )
+    made["spec"]["containers"][0] |= example["containers"][0]
+    made["spec"]["volumes"] = example["volumes"]
+    return made
+
+
+def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environment, timeline: Timeline):
+    with timeline.step("KVCluster with TLS and authentication, KVUser, and a pod's first write"):
+        workload.apply(*yaml.safe_load_all(guide("yaml")[0]))
+        shell(workload, guide("sh")[0])
+        application = pod("shop", environment.node_image, ["python", "-c", APPLICATION])
+        del application["spec"]["containers"][0]["envFrom"]
+        workload.apply(application, pod("shop-etcdctl", environment.tools_image, None))
+        eventually("the application has written", lambda: progress(workload), 120)
+    workload.kubectl("wait", "pod/shop-etcdctl", "--for=condition=Ready", "--timeout=50s")
+    for name, program in (("shop", "kvctl"), ("shop-etcdctl", "etcdctl")):
+        assert workload.execute(name, program, "put", f"/shop/{program}", "1").strip() == "OK"
+        with pytest.raises(CommandFailedError, match="permission denied"):
+            workload.execute(name, program, "put", "/other", "1")
+    assert shell(workload, guide("sh")[2]).strip() == "40"
+
+
+def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timeline):
+    old = secret(workload, "shop")["password"]
+    with timeline.step("a new password is in the cluster"):
+        shell(workload, guide("sh")[1])
+        new = secret(workload, "shop")["password"]
+        eventually(
+            "the operator has acted", lambda: secret(workload, "shop")["ETCDCTL_USER"].endswith(new), 60
+        )
+    with pytest.raises(CommandFailedError, match="authentication failed"):
+        workload.execute("shop-etcdctl", "etcdctl", "get", "/shop/count")  # its environment has the old one
+    count = progress(workload)["count"]
+    eventually("the application goes on", lambda: progress(workload)["count"] > count + 20, 60)
+    workload.kubectl("annotate", "pod", "shop", "refresh=now")  # the kubelet then updates the files at once
+    read = ("python", "-c", "print(open('/etc/kvcluster/client/password').read())")
+    eventually("the pod has the new password", lambda: workload.execute("shop", *read).strip() == new, 120)
+    workload.execute("shop", "kvctl", "get", "/shop/count")
+    found = progress(workload)
+    print(f"{found['count']} writes, longest pause {found['pause_s']:.2f} s, failed: {found['failed']}")
+    assert new != old
+    assert found["failed"] == []
+
+
+def test_a_drifted_password_is_reset_and_shown(workload: Kubernetes):
+    workload.apply(yaml.safe_load(guide("yaml")[2]))
+    change = "import kvclient, sys; kvclient.Client.from_env().auth.change_password(sys.argv[1], 'by hand')"
+    root = f"KVCTL_USER=root:{secret(workload, 'store-root')['password']}"
+    with_root = f"import os; os.environ.update([{root!r}.split('=')]); {change}"
+    workload.execute("shop", "python", "-c", with_root, "shop")
+    eventually(
+        "kubectl shows it", lambda: "PasswordDriftCorrected" in workload.kubectl("get", "kvu", "shop"), 60
+    )
+    workload.execute("shop", "python", "-c", with_root, "root")
+    eventually(
+        "root has its password again", lambda: "PasswordReset" in workload.kubectl("get", "events"), 60
+    )
+    assert condition(workload.get("kvuser", "apiserver"), "Ready")["status"] == "True"
+    assert "etcd-client.key" in secret(workload, "etcd-client-tls")
+    assert progress(workload)["failed"] == []
+
+
+def test_deletion_takes_the_secret_along(workload: Kubernetes):
+    workload.kubectl("delete", "pod", "shop", "shop-etcdctl")
+    workload.kubectl("delete", "kvuser", "shop", "apiserver", "--timeout=50s")
+    eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
+    workload.kubectl("delete", "kvcluster", "store", "--wait=false")

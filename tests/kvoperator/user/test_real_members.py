@@ -1,0 +1,86 @@
+"""The operator's passes in the simulated Kubernetes, with the users and roles of a real member."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+import pytest
+from kvclient.aio import Client
+from kvclient.errors import AuthenticationFailedError, PermissionDeniedError
+from kvclient.tokens import Credentials
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.member import MemberClient
+from kvoperator.user.status import USERS
+from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
+from kvtest.operator.mistakes import turns
+from kvtest.operator.world import NAMESPACE, World
+from kvtest.processes import ClusterProcesses
+
+
+class RealWorld(World):
+    def __init__(self, endpoint: str, cluster_id: int) -> None:
+        super().__init__(1, replicas=1, spec={"auth": {"managed": True}})
+        self.endpoint = endpoint
+        self._ids = iter([1, cluster_id])  # the first member and its cluster
+
+    def open_accounts(self, credentials: Credentials | None) -> AbstractAsyncContextManager[AccountsApi]:
+        return MemberClient().accounts([self.endpoint], credentials)
+
+    async def admits(self, credentials: Credentials | None) -> bool:
+        return not (await MemberClient(None, credentials).observe({0: self.endpoint})).problem
+
+
+@pytest.fixture
+def endpoint(tmp_path: Path) -> Iterator[str]:
+    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as processes:
+        yield processes.endpoints[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_variables", [False, pytest.param(True, id="with-envFrom")])
+async def test_an_application_without_tls_lives_through_new_passwords(
+    endpoint: str, has_variables: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Client([endpoint]) as anybody:
+        world = RealWorld(endpoint, (await anybody.auth.status()).header.cluster_id)
+    add_user(world)
+    await world.settle()
+    await turns(world, 2)
+    assert user_condition(world)["reason"] == "AllGood"
+
+    def mount(secret: dict[str, str]) -> None:
+        for key, value in {**secret, "endpoints": endpoint}.items():
+            (tmp_path / key).write_text(value)
+
+    first = read_secret(world, "shop")
+    mount(first)
+    monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(tmp_path))
+    if has_variables:
+        monkeypatch.setenv("ETCDCTL_USER", first["ETCDCTL_USER"])
+    async with Client.from_env() as application:
+        with pytest.raises(PermissionDeniedError):
+            await application.put("/other", "1")
+        set_secret(world, "shop", {"password": "new"})
+        set_secret(world, "demo-root", {"password": "new root"})
+        versions = [first] * 3
+        for _ in range(10):
+            await asyncio.gather(turns(world, 1, seconds=30), application.put("/shop/a", "1"))
+            await application.put("/shop/a", "2")
+            versions.append(read_secret(world, "shop"))
+            mount(versions[-4])  # 90 seconds late
+        with pytest.raises(AuthenticationFailedError):
+            await application.auth.authenticate("shop", first["password"])
+        await application.auth.authenticate("shop", "new")
+
+    async with Client([endpoint], credentials=Credentials("root", "new root")) as root:
+        revision = (await root.auth.status()).authRevision
+        world.restart_operator()
+        await turns(world, 2)
+        assert (await root.auth.status()).authRevision == revision
+        world.kube.mark_deleted(USERS, next(world.kube.all(USERS, NAMESPACE)))
+        await turns(world, 1)
+        assert (list((await root.auth.users()).users), list((await root.auth.roles()).roles)) == (
+            ["root"],
+            [],
+        )
