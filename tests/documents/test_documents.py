@@ -34,6 +34,10 @@ ON_KUBERNETES = (
     "helm uninstall kvcluster -n kvcluster-system",
     # monitor.md
     "kubectl get kvcluster -o wide",
+    # users.md, which tests/e2e/test_7_users.py runs
+    "kubectl wait kvuser/shop --for=condition=Ready --timeout=5m",
+    'kubectl patch secret shop -p "{\\"stringData\\": {\\"password\\": \\"$(openssl rand -hex 20)\\"}}"',
+    "kubectl get secret demo-root -o jsonpath='{.data.password}' | base64 -d | wc -c",
     # tls-and-users.md
     "kubectl create secret generic demo-client \\",
     "kubectl exec demo-0 -- sh -c 'cd /etc/kvcluster/client-tls &&",

@@ -117,7 +117,7 @@ async def test_a_lane_that_fails_holds_up_no_other(greeting: ModuleType, trouble
     remove(world, greeting.MAPS)
     remove(world, SERVICES)
     world.set_replicas(3)
-    await turns(world, 40)
+    await turns(world, 40, seconds=4)  # a member that starts too early waits up to 40 s for its next try
     assert (len(world.voters()), get(world, greeting.MAPS)) == (3, None)
     assert get(world, SERVICES)
     assert world.condition("Greeted")["status"] == ("True" if trouble == "bug" else "False")

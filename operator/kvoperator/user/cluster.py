@@ -7,7 +7,10 @@ from kvclient.tokens import Credentials
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import CLUSTERS, SECRETS
+from kvoperator.clients.kube import CLUSTERS, SECRETS, Manifest
+from kvoperator.cluster.observe import observe_objects
+from kvoperator.cluster.observe_tls import observe_tls
+from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.reading import SpecError
@@ -55,7 +58,7 @@ async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         raise BlockedError(UserReason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
     try:
-        spec = parse_cluster_spec(cluster["spec"], name)
+        spec = await _present_spec(tools, cluster)
     except SpecError as error:
         raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name}: {error}") from error
     status = cluster.get("status") or {}
@@ -68,6 +71,15 @@ async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
     if cluster_id is None or not ordinals:
         raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} has no ready member")
     return UserCluster(name=name, namespace=namespace, spec=spec, cluster_id=cluster_id, ordinals=ordinals)
+
+
+async def _present_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:
+    """The spec, and how the members serve clients at this step of a change of TLS."""
+    spec, now_s = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"]), tools.clock()
+    observed = await observe_objects(tools.cache, cluster, tools.default_images, now_s)
+    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
+    observed = replace(observed, tls=await observe_tls(tools.cache, spec, observed))
+    return replace(spec, transport=next_transport(spec, observed, now_s))
 
 
 async def read_accounts(accounts: AccountsApi, identity: Identity) -> Accounts:

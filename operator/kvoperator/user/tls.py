@@ -7,7 +7,8 @@ from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by, issue
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import SECRETS
 from kvoperator.manifests.credentials import content_of
-from kvoperator.model.tls import client_ca_secret
+from kvoperator.manifests.tls import transport_of
+from kvoperator.model.tls import ManagedTls, client_ca_secret
 from kvoperator.user.cluster import UserCluster
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError, UserReason
@@ -28,13 +29,11 @@ async def user_tls(
     tools: Tools, cluster: UserCluster, spec: UserSpec, before: Mapping[str, bytes]
 ) -> UserTls:
     """The values that the Secret should have. A certificate in ``before`` is kept until renewal is due."""
-    tls = cluster.spec.tls
-    if not spec.has_password and (tls is None or not tls.requires_client_certificate):
-        message = (
-            f"spec.login is Certificate, but KVCluster {cluster.name} doesn't ask clients for certificates"
-        )
+    side = transport_of(cluster.spec).client
+    if not spec.has_password and not side.checks_certificate:
+        message = f"spec.login is Certificate, but KVCluster {cluster.name} asks no client for a certificate"
         raise BlockedError(UserReason.CERTIFICATE_MISSING, message)
-    if tls is None:
+    if not cluster.spec.has_tls or side.operator_secret is None:
         return UserTls()
 
     async def read(name: str, *keys: str) -> list[bytes]:
@@ -45,28 +44,37 @@ async def user_tls(
         return [content[key] for key in keys]
 
     # Applications trust the same authorities as the operator, which is a client too.
-    authorities, *of_operator = await read(tls.operator_secret, "ca.crt", "tls.crt", "tls.key")
-    values = {"authority": authorities}
+    (own,) = await read(side.operator_secret, "ca.crt")
+    values = {"authority": side.authorities.encode() or own}
     if spec.certificate_source is not None:
-        values["certificate"], values["privateKey"] = await read(
-            spec.certificate_source, "tls.crt", "tls.key"
-        )
-        return UserTls(values)
-    if not tls.requires_client_certificate:
+        certificate, key = await read(spec.certificate_source, "tls.crt", "tls.key")
+        return UserTls({**values, "certificate": certificate, "privateKey": key})
+    if not side.checks_certificate:
         return UserTls(values)
     content = content_of(await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name)))
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
-    model = facts_of(KeyPair(*of_operator))
-    pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
-    is_managed = tls.managed is not None and tls.managed.issuer is None
-    if not is_managed or model is None or facts_of(authority) is None:
+    issuer, user, now_s = facts_of(authority), spec.identity.user, tools.clock()
+    if (
+        issuer is None
+        or now_s >= issuer.expires_s
+        or authority.certificate.strip() not in values["authority"]
+    ):
         problem = (
             f"KVCluster {cluster.name} requires client certificates, and the operator doesn't have their "
-            f"authority. Set spec.certificateSecretRef to a certificate for {spec.identity.user}"
+            f"authority. Set spec.certificateSecretRef to a certificate for {user}"
         )
-        return UserTls(values, problem=problem)
-    facts, now_s = facts_of(pair), tools.clock()
-    is_due = facts is None or facts.common_name != spec.identity.user or now_s >= facts.renewal_s
-    if is_due or not is_issued_by(pair.certificate, authority.certificate):
-        pair = issue(authority, spec.identity.user, now_s=now_s, lifetime_s=model.lifetime_s)
+        kept = {name: before[name] for name in ("certificate", "privateKey") if name in before}
+        return UserTls(values | kept, problem=problem)
+    pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
+    lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
+    facts = facts_of(pair)
+    if (
+        facts is None
+        or facts.common_name != user
+        or not is_issued_by(pair.certificate, authority.certificate)
+        or facts.lifetime_s > lifetime_s + 1
+        # No certificate outlives its authority, so renewing the last one would gain nothing.
+        or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)
+    ):
+        pair = issue(authority, user, now_s=now_s, lifetime_s=lifetime_s)
     return UserTls({**values, "certificate": pair.certificate, "privateKey": pair.key}, names_user=True)

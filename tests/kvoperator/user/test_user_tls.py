@@ -1,0 +1,59 @@
+"""A KVUser's Secret follows the cluster's scheme and authority, and the age of its certificate."""
+
+from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by
+from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
+from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.world import World
+
+
+def check_certificate(world: World) -> dict[str, str]:
+    secret, bundle = read_secret(world, "shop"), read_secret(world, "demo-server-tls")["ca.crt"]
+    facts = facts_of(KeyPair(secret["tls.crt"].encode(), secret["tls.key"].encode()))
+    assert facts is not None
+    assert facts.common_name == "shop"
+    assert world.now_s + 60 < facts.expires_s
+    trusted = [f"-----BEGIN{one}".encode() for one in bundle.split("-----BEGIN")[1:]]
+    assert any(is_issued_by(secret["tls.crt"].encode(), one) for one in trusted)
+    assert any(
+        is_issued_by(read_secret(world, "demo-server-tls")["tls.crt"].encode(), f"-----BEGIN{one}".encode())
+        for one in secret["ca.crt"].split("-----BEGIN")[1:]
+    )
+    return secret
+
+
+async def test_the_certificate_is_renewed_and_follows_a_new_authority() -> None:
+    tls = {"managed": True, "certificateLifetimeSeconds": 600}
+    world = await settled(1, tls=tls, auth={"managed": True})
+    add_user(world)
+    await turns(world, 1)
+    first, revision = check_certificate(world), world.accounts.revision
+    assert (first["endpoints"], first["ETCDCTL_KEY"]) == (
+        "https://demo.apps.svc:2379",
+        "/etc/kvcluster/client/tls.key",
+    )
+    await turns(world, 3)
+    assert read_secret(world, "shop") == first
+    for step in range(45):
+        if step == 15:
+            world.change_spec({"tls": {**tls, "authorityGeneration": 1}})
+        await turns(world, 1, seconds=30)
+        last = check_certificate(world)
+    assert first["ca.crt"].strip() not in last["ca.crt"]
+    assert world.accounts.revision == revision
+    set_secret(world, "shop", {"password": "new"})
+    await turns(world, 1)
+    assert world.accounts.accepts("shop", "new")
+
+
+async def test_the_endpoint_has_a_scheme_that_the_members_serve() -> None:
+    world = await settled(1, auth={"managed": True})
+    add_user(world)
+    await turns(world, 1)
+    for tls, scheme in (({"managed": True}, "https:"), ({"managed": False}, "http:")):
+        world.change_spec({"tls": tls})
+        await turns(world, 1)
+        assert not read_secret(world, "shop")["endpoints"].startswith(scheme)
+        await turns(world, 40, seconds=15)
+        assert read_secret(world, "shop")["endpoints"].startswith(scheme)
+        assert ("tls.crt" in read_secret(world, "shop")) == tls["managed"]
+        assert user_condition(world)["reason"] == "AllGood"
