@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 from kvnode.apply.levels import FEATURE_LEVEL
-from kvoperator.clients.kube import PODS, SNAPSHOTS, STATEFUL_SETS
+from kvoperator.clients.kube import CLUSTERS, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.model.upgrade import ANNOTATION_RETRY, why_too_old
-from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, turns
+from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import CRASHING_VERSION, HANGING_VERSION, NAME, NAMESPACE, World
 
 TARGET = {"pvc": {"claimName": "backups"}}
@@ -121,6 +121,37 @@ async def test_a_correction_of_the_version_needs_no_pod_deleted_by_hand(
     world.change_spec({"version": corrected})
     await world.settle()
     assert versions(world) == [corrected] * replicas
+
+
+async def test_an_upgrade_can_mend_an_image_that_new_members_cannot_pull() -> None:
+    world = await settled()
+    run_kubelet = world.run_kubelet
+
+    def without_old_image(pod: dict[str, Any]) -> None:
+        is_old = pod["spec"]["containers"][0]["image"] == "node:1"
+        if is_old and pod["metadata"]["name"] > "demo-2" and "deletionTimestamp" not in pod["metadata"]:
+            world._show_exit(pod, 1)
+        else:
+            run_kubelet(pod)
+
+    world.run_kubelet = without_old_image
+    world.change_spec({"replicas": 5})
+    await turns(world, 10)
+    world.change_spec({"version": "2"})
+    await world.settle()
+    assert versions(world) == ["2"] * 5
+
+
+async def test_a_restored_status_does_not_bring_the_old_version_back() -> None:
+    world = await settled()
+    world.change_spec({"version": "2"})
+    await world.settle()
+    old = {"fromImage": "node:1", "toImage": "node:2", "phase": "Checking"}
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"].update(upgrade=old))
+    world.log.clear()
+    await turns(world, 4)
+    assert world.is_settled()
+    assert not [line for line in world.log if "statefulsets" in line or "delete" in line]
 
 
 async def test_other_changes_go_on_after_a_rollback() -> None:

@@ -54,11 +54,11 @@ def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Up
     workload = observed.workload
     if observed.status.cluster_id is None or is_copy(observed):
         return None
+    wanted_hash = spec_hash(spec, images, observed.annotations.get(names.ANNOTATION_RESTARTED_AT, ""))
     if known is None:
         if workload is None or workload.image in ("", wanted):
             return None
         # If the hash is right, somebody else has changed the template's image.
-        wanted_hash = spec_hash(spec, images, observed.annotations.get(names.ANNOTATION_RESTARTED_AT, ""))
         if wanted_hash in (workload.spec_hash, *(pod.spec_hash for pod in observed.pods)):
             return None
         return Upgrade(old_image=workload.image, new_image=wanted, attempt=attempt)
@@ -70,7 +70,11 @@ def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Up
     if wanted == known.old_image:
         return None
     is_same = (known.new_image, known.attempt) == (wanted, attempt)
-    return known if is_same and not (known.has_failed and _is_forced(spec, known)) else fresh
+    found = known if is_same and not (known.has_failed and _is_forced(spec, known)) else fresh
+    if not found.has_failed and workload is not None and workload.spec_hash == wanted_hash:
+        # An old status was restored. The members must not go back to the image that it names.
+        return replace(found, phase=UpgradePhase.ROLLING_OUT)
+    return found
 
 
 def spec_during(upgrade: Upgrade | None, spec: ClusterSpec) -> ClusterSpec:
@@ -80,7 +84,7 @@ def spec_during(upgrade: Upgrade | None, spec: ClusterSpec) -> ClusterSpec:
 
 
 def watch(context: Context) -> Decision | None:
-    """The steps that need no quorum: an image may be so broken that there is none."""
+    """The steps that can't wait for a settled membership: a broken image may prevent that."""
     upgrade = context.upgrade
     if upgrade is None:
         return None
@@ -90,7 +94,10 @@ def watch(context: Context) -> Decision | None:
             if problem := _why_failed(context, pod):
                 return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem))
     if context.view.membership is not None:
-        return None
+        # A new member that can't start with the old image would keep the lane from ever reaching `prepare`.
+        learners = (context.observed.pod(n) for n, one in context.view.by_ordinal.items() if one.is_learner)
+        stuck = [pod.ordinal for pod in learners if pod is not None and _is_broken(pod)]
+        return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
     if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
         if is_forced or any(map(_is_broken, context.observed.pods)):
             message = "without a quorum, nothing was checked and no snapshot was taken"
@@ -187,10 +194,12 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
     member = view.by_ordinal.get(pod.ordinal)
     if context.is_outdated(pod) or pod.is_terminating or pod.is_node_lost or fault_of(pod) is not None:
         return ""
-    if view.membership is not None and (member is None or member.is_learner):
+    if view.membership is not None and member is None:
         return ""
     if _is_broken(pod) and age_s >= START_S:
         return f"{pod.name} doesn't start: {pod.message or pod.waiting_reason}"
+    if member is not None and member.is_learner:
+        return ""  # it may copy the data for as long as it needs
     deadline_s = context.spec.progress_deadline_s
     if pod.unready_since_s is not None:
         is_late = context.now_s - pod.unready_since_s >= deadline_s
