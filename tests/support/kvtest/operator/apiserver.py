@@ -12,7 +12,6 @@ import json
 import os
 import secrets
 import shutil
-import signal
 import ssl
 import subprocess
 import tempfile
@@ -122,12 +121,8 @@ def _write_service_account_keys(directory: Path) -> tuple[Path, Path]:
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    process.send_signal(signal.SIGTERM)
-    try:
-        process.wait(timeout=10)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait(timeout=10)
+    process.kill()  # its files are deleted anyway, and an API server takes seconds to stop in order
+    process.wait()
 
 
 @contextlib.contextmanager
@@ -144,7 +139,8 @@ def running_api_server(store: Sequence[str] = (), flags: Sequence[str] = ()) -> 
         log: IO[bytes] = stack.enter_context((directory / "log").open("wb"))
 
         def start(*command: str) -> subprocess.Popen[bytes]:
-            process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, cwd=directory)
+            environment = os.environ | {"GOGC": "400"}  # fewer garbage collections save CPU time
+            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=directory, env=environment)
             stack.callback(_stop, process)
             return process
 
