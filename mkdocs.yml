@@ -44,6 +44,7 @@ nav:
       - Install and upgrade: docs/guides/install-and-upgrade.md
       - Back up and restore: docs/guides/back-up-and-restore.md
       - TLS and users: docs/guides/tls-and-users.md
+      - Users: docs/guides/users.md
       - Network policies: docs/guides/network-policies.md
       - Monitor: docs/guides/monitor.md
       - Solve problems: docs/guides/solve-problems.md

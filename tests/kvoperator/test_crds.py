@@ -135,7 +135,7 @@ def test_a_valid_cluster_is_accepted(api_server: ApiServer, spec: dict[str, Any]
 
 @pytest.mark.parametrize("resource", [pytest.param(resource, id=place) for place, resource in manifests()])
 def test_a_manifest_in_the_documents_is_accepted(api_server: ApiServer, resource: dict[str, Any]) -> None:
-    path = CLUSTERS if resource["kind"] == "KVCluster" else SNAPSHOTS
+    path = CLUSTERS.replace("kvclusters", f"{resource['kind'].lower()}s")
     code, answer = api_server.request("POST", f"{path}?dryRun=All&fieldValidation=Strict", resource)
     assert code == 201, answer
     if resource["kind"] == "KVCluster":
@@ -371,5 +371,6 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
             "Progressing",
             "Age",
         ],
+        "kvusers.kvcluster.dev": ["Cluster", "Secret", "Ready", "Status", "Message", "Age"],
         "kvsnapshots.kvcluster.dev": ["Cluster", "Phase", "Revision", "Bytes", "URI", "Message", "Age"],
     }

@@ -1,4 +1,4 @@
-# `helm test` checks that the operator's service account may list KVClusters and KVSnapshots.
+# `helm test` checks that the operator's service account may list its kinds.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -31,7 +31,7 @@ spec:
           home = pathlib.Path("/var/run/secrets/kubernetes.io/serviceaccount")
           trust = ssl.create_default_context(cafile=home / "ca.crt")
           for scope in {{ ternary "[\"\"]" (printf "[f\"namespaces/{name}/\" for name in %s]" (toJson .Values.watchNamespaces)) (empty .Values.watchNamespaces) }}:
-              for kind in ("kvclusters", "kvsnapshots"):
+              for kind in ("kvclusters", "kvsnapshots", "kvusers"):
                   url = f"https://kubernetes.default.svc/apis/kvcluster.dev/v1beta1/{scope}{kind}?limit=1"
                   token = (home / "token").read_text()
                   request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
