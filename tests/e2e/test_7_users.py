@@ -6,6 +6,7 @@ import json
 import pytest
 import yaml
 from kvtest.documents import blocks
+from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes, condition, eventually, run
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.timeline import Timeline
@@ -120,3 +121,17 @@ def test_deletion_takes_the_secret_along(workload: Kubernetes):
     workload.kubectl("delete", "kvuser", "shop", "apiserver", "--timeout=50s")
     eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
     workload.kubectl("delete", "kvcluster", "store", "--wait=false")
+
+
+def test_the_same_without_tls_and_authentication(workload: Kubernetes, environment, timeline: Timeline):
+    """For comparison of the times."""
+    plain = Cluster(kubernetes=workload, name="plain")
+    command = ["kvctl", f"--endpoints={plain.endpoint}", "--dial-timeout=30s", "put", "a", "1"]
+    writer = restricted_pod("plain-writer", image=environment.node_image, command=command, node=None)
+    writer["spec"]["restartPolicy"] = "OnFailure"
+    with timeline.step("plain KVCluster, and a pod's first write"):
+        plain.create()
+        plain.wait_available(300)
+        workload.apply(writer)
+        eventually("the pod has written", lambda: "OK" in workload.kubectl("logs", "plain-writer"), 120)
+    workload.kubectl("delete", "kvcluster/plain", "pod/plain-writer", "--wait=false")

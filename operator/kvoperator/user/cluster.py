@@ -12,6 +12,7 @@ from kvoperator.cluster.observe import observe_objects
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.manifests.credentials import content_of
+from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
@@ -35,6 +36,17 @@ class UserCluster:
     @property
     def service_url(self) -> str:
         return names.service_url(self.name, self.namespace, has_tls=self.spec.has_tls)
+
+    async def source(self, tools: Tools, name: str) -> dict[str, bytes]:
+        """The content of a Secret that a KVUser names. It must not get at the credentials of root this way."""
+        secret = await tools.kube.get(SECRETS, self.namespace, name)
+        labels = (secret["metadata"].get("labels") or {}) if secret is not None else {}
+        side = transport_of(self.spec).client
+        used = (self.spec.root_secret, self.spec.auth_secret, side.secret, side.operator_secret)
+        if name in used or labels.get("app.kubernetes.io/managed-by") == names.FIELD_MANAGER:
+            message = f"Secret {name} belongs to a cluster or another KVUser, so the operator doesn't copy it"
+            raise BlockedError(UserReason.SPEC_INVALID, message)
+        return content_of(secret)
 
     async def accounts(
         self, tools: Tools, *, logs_in: bool = True

@@ -8,7 +8,6 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.passwords import new_password, write_secret
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SECRETS, SERVICES, Manifest
-from kvoperator.manifests.credentials import content_of
 from kvoperator.model.auth import AuthStatus, password_problem
 from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
@@ -82,9 +81,7 @@ class Sync:
             return None
         name, key = spec.password_source or (spec.secret_name, spec.keys["password"])
         if spec.password_source is not None:
-            present = content_of(await self.tools.kube.get(SECRETS, self.cluster.namespace, name)).get(
-                key, b""
-            )
+            present = (await self.cluster.source(self.tools, name)).get(key, b"")
         if present is None:
             return new_password()
         if problem := password_problem(present):

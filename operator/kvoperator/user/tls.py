@@ -36,18 +36,19 @@ async def user_tls(
     if not cluster.spec.has_tls or side.operator_secret is None:
         return UserTls()
 
-    async def read(name: str, *keys: str) -> list[bytes]:
-        content = content_of(await tools.kube.get(SECRETS, cluster.namespace, name))
+    def required(name: str, content: Mapping[str, bytes], *keys: str) -> list[bytes]:
         if missing := [key for key in keys if not content.get(key)]:
             message = f"Secret {name} does not exist, or has no {missing[0]}"
             raise BlockedError(UserReason.CERTIFICATE_MISSING, message)
         return [content[key] for key in keys]
 
     # Applications trust the same authorities as the operator, which is a client too.
-    (own,) = await read(side.operator_secret, "ca.crt")
+    of_operator = content_of(await tools.kube.get(SECRETS, cluster.namespace, side.operator_secret))
+    (own,) = required(side.operator_secret, of_operator, "ca.crt")
     values = {"authority": side.authorities.encode() or own}
     if spec.certificate_source is not None:
-        certificate, key = await read(spec.certificate_source, "tls.crt", "tls.key")
+        source = await cluster.source(tools, spec.certificate_source)
+        certificate, key = required(spec.certificate_source, source, "tls.crt", "tls.key")
         return UserTls({**values, "certificate": certificate, "privateKey": key})
     if not side.checks_certificate:
         return UserTls(values)

@@ -1,9 +1,17 @@
 """A KVUser's Secret follows the cluster's scheme and authority, and the age of its certificate."""
 
-from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by
+from kvoperator.base.certificates import (
+    CLIENT,
+    SERVER,
+    KeyPair,
+    facts_of,
+    is_issued_by,
+    issue,
+    make_authority,
+)
 from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
 from kvtest.operator.mistakes import settled, turns
-from kvtest.operator.world import World
+from kvtest.operator.world import EPOCH_S, World
 
 
 def check_certificate(world: World) -> dict[str, str]:
@@ -57,3 +65,22 @@ async def test_the_endpoint_has_a_scheme_that_the_members_serve() -> None:
         assert read_secret(world, "shop")["endpoints"].startswith(scheme)
         assert ("tls.crt" in read_secret(world, "shop")) == tls["managed"]
         assert user_condition(world)["reason"] == "AllGood"
+
+
+async def test_with_own_secrets_the_certificate_is_copied() -> None:
+    own = {"client": {"secretName": "members"}, "peer": {"secretName": "members"}}
+    world, now_s = World(1, replicas=1, spec={"tls": own, "auth": {"managed": True}}), EPOCH_S
+    authority = make_authority("own", now_s=now_s, lifetime_s=10**8)
+    for name, hosts in (("members", ["demo.apps.svc", "*.demo-peers.apps.svc"]), ("mine", [])):
+        pair = issue(authority, "shop", names=hosts, usages=(CLIENT, SERVER), now_s=now_s, lifetime_s=10**7)
+        values = {"tls.crt": pair.certificate, "tls.key": pair.key, "ca.crt": authority.certificate}
+        set_secret(world, name, {key: value.decode() for key, value in values.items()})
+    add_user(world, login="Certificate", certificateSecretRef={"name": "mine"})
+    add_user(world, "bare")
+    add_user(world, "spy", certificateSecretRef={"name": "members"})
+    await world.settle()
+    await turns(world, 2)
+    assert read_secret(world, "mine").items() <= read_secret(world, "shop").items()
+    assert "password" not in read_secret(world, "shop")
+    reasons = [user_condition(world, name)["reason"] for name in ("shop", "bare", "spy")]
+    assert reasons == ["AllGood", "CertificateMissing", "SpecInvalid"]

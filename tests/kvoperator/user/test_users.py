@@ -145,6 +145,7 @@ async def test_foreign_users_and_secrets_are_left_alone(world: World) -> None:
         "twin": ({"username": "shop"}, "UsernameTaken"),
         "thief": ({"secret": {"name": "demo-root"}}, "SecretTaken"),
         "other": ({"secret": {"name": "shop"}}, "SecretTaken"),
+        "spy": ({"passwordSecretRef": {"name": "demo-root"}}, "SpecInvalid"),
         "root": ({}, "SpecInvalid"),
         "far": ({"clusterRef": {"name": NAME, "namespace": "other"}}, "SpecInvalid"),
         "lost": ({"clusterRef": {"name": "missing"}}, "ClusterMissing"),
