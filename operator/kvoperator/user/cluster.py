@@ -38,7 +38,7 @@ class UserCluster:
         return names.service_url(self.name, self.namespace, has_tls=self.spec.has_tls)
 
     async def source(self, tools: Tools, name: str) -> dict[str, bytes]:
-        """The content of a Secret that a KVUser names. It must not get at the credentials of root this way."""
+        """The content of a Secret that a KVUser names. This must not reveal the credentials of root."""
         secret = await tools.kube.get(SECRETS, self.namespace, name)
         labels = (secret["metadata"].get("labels") or {}) if secret is not None else {}
         side = transport_of(self.spec).client
