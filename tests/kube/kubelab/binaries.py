@@ -58,6 +58,22 @@ def build_etcd() -> None:
         _build_etcd()
 
 
+def build_cert_manager() -> None:
+    """Build cert-manager's controllers and fetch its CRDs. Only a nightly test needs them."""
+    with _alone():
+        if (layout.BIN / "cert-manager").exists():
+            return
+        say("compiling cert-manager (minutes, once)")
+        sources, go = layout.SOURCES / "cert-manager", _go_environment()
+        module = "github.com/cert-manager/cert-manager"
+        run("go", "mod", "download", module, cwd=sources, env=go)
+        folder = Path(run("go", "list", "-m", "-f", "{{.Dir}}", module, cwd=sources, env=go).strip())
+        crds = (path.read_text() for path in sorted((folder / "deploy" / "crds").glob("*.yaml")))
+        (layout.BIN / "cert-manager-crds.yaml").write_text("\n---\n".join(crds))
+        program = layout.BIN / "cert-manager"
+        run("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, ".", cwd=sources, env=go)
+
+
 @contextlib.contextmanager
 def _alone() -> Iterator[None]:
     layout.BIN.mkdir(parents=True, exist_ok=True)

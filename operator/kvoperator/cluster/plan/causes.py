@@ -35,6 +35,8 @@ class Cause(StrEnum):
 
 _WARNINGS: Final = frozenset({*CertificateCondition})
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
+_ISSUERS: Final = ("CertificatesIssued", "IssuerReady")
+"""These conditions say why a certificate that can't work is not replaced."""
 _VAGUE: Final = frozenset(
     {
         Reason.BOOTSTRAPPING,
@@ -67,6 +69,8 @@ def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]
     problems = [one for one in unwell if one.type not in _WARNINGS]
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     causes = [_Found(one.reason.value, one.message) for one in faults]
+    if causes:
+        causes[:0] = [_Found(one.reason, one.message) for one in problems if one.type in _ISSUERS]
     if ready.status == ConditionStatus.TRUE:
         causes += [_Found(one.reason, one.message) for one in problems]
         if causes:
