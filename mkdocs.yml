@@ -45,6 +45,7 @@ nav:
       - Back up and restore: docs/guides/back-up-and-restore.md
       - TLS and users: docs/guides/tls-and-users.md
       - Users: docs/guides/users.md
+      - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md
       - Network policies: docs/guides/network-policies.md
       - Monitor: docs/guides/monitor.md
       - Solve problems: docs/guides/solve-problems.md

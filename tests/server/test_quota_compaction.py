@@ -48,7 +48,7 @@ def compactions(cluster: ClusterProcesses) -> float:
     ("size", "quota_bytes", "value_bytes", "writers"),
     [
         pytest.param(1, MIB // 2, 1500, 32, id="small values"),
-        pytest.param(3, 8 * MIB, 40_000, 24, id="large values"),
+        pytest.param(3, 4 * MIB, 20_000, 24, id="large values"),
         pytest.param(3, MIB // 4, 100, 64, id="tiny values", marks=NIGHTLY),
         pytest.param(3, 2**30 // 3, 1_000_000, 24, id="the quota of a volume of 1Gi", marks=NIGHTLY),
     ],
@@ -89,3 +89,17 @@ async def test_the_minimum_is_kept_even_if_writes_are_refused(tmp_path: Path) ->
         wait_until(lambda: "clearing the NOSPACE alarm" in cluster[0].log_text, what="room")
         cluster[0].wait_serving()
         await overwrite(cluster, 20_000, 4 * MIB, 1)
+
+
+async def test_the_quota_follows_its_file_without_a_restart(tmp_path: Path) -> None:
+    file = tmp_path / "quota"
+    file.write_text("lots")
+    with members(tmp_path, 1, MIB, quota_file=str(file)) as cluster:
+        (member,) = cluster
+        wait_until(lambda: "has 'lots', not a number of bytes" in member.log_text, what="a warning")
+        with pytest.raises(errors.NoSpaceError):
+            await overwrite(cluster, 100_000, 2 * MIB, 1)
+        file.write_text(f"{64 * MIB}\n")
+        wait_until(lambda: not member.status().errors, what="the end of the alarm")
+        assert member.status().dbSizeQuota == 64 * MIB
+        await overwrite(cluster, 100_000, 2 * MIB, 1)

@@ -101,6 +101,9 @@ class NodeConfig:
     quota_backend_bytes: int | None = flag(
         "0", "Refuse writes when the data exceeds this size. 0 means 2 GiB, -1 means no quota.", _quota
     )
+    quota_file: Path | None = flag(
+        "", "File with a number of bytes that replaces --quota-backend-bytes. It is read every second."
+    )
     quota_compaction: bool = flag(
         "false", "When the data nears the quota, compact the oldest revisions instead of refusing writes."
     )

@@ -45,6 +45,7 @@ from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
 from kvnode.server.upkeep.quota_compaction import QuotaCompaction
+from kvnode.server.upkeep.quota_file import follow_quota_file
 from kvnode.server.upkeep.saved_index import SavedIndex
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.data_dir import DataDirectory, Identity, OpenData
@@ -213,6 +214,7 @@ class Member:
         start("publishing this member's name", self._joining.publish)
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
+        start("following the quota's file", partial(follow_quota_file, self.config.quota_file, self.stats))
         start("keeping room in the quota", self._quota_compaction.keep_room)
         start("keeping the cluster version", partial(keep_cluster_version, self.consensus, state))
         start("saving the index", self._saved_index.keep_recent)

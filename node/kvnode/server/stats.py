@@ -89,6 +89,8 @@ class MemberStats:
         self.compaction_slice_ms = Histogram(SLICE_BUCKETS_MS)
         self.compaction_ms = Histogram(COMPACTION_BUCKETS_MS)
         self.quota_compactions = 0
+        #: Current value: the quota that ``--quota-file`` gives, or 0.
+        self.file_quota_bytes = 0
         self.lease_renewed = 0
         self.lease_expired = 0
         self.peers: dict[int, PeerStats] = {}

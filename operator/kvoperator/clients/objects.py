@@ -87,6 +87,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         waiting_reason=reason,
         last_exit=container_exit(container),
         transport=transport_in(pod),
+        quota=annotations.get(names.ANNOTATION_QUOTA),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # A policy may add a volume of this name to every pod, but hardly one with a claim.

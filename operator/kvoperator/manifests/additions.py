@@ -9,9 +9,10 @@ from kvoperator.model import names
 from kvoperator.model.history import QuotaCompaction
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 
-__all__ = ["hashed_additions", "with_additions"]
+__all__ = ["hashed_additions", "quota_annotations", "with_additions"]
 
 _REQUESTS: Final = {"cpu": "100m", "memory": "256Mi"}
+_QUOTA_MOUNT: Final = "/etc/kvcluster/quota"
 
 
 def hashed_additions(spec: ClusterSpec) -> Manifest:
@@ -20,11 +21,27 @@ def hashed_additions(spec: ClusterSpec) -> Manifest:
     return {name: astuple(value) for name, value in given.items() if value is not None}
 
 
+def quota_annotations(spec: ClusterSpec) -> dict[str, str]:
+    """A pod's annotation with the quota. The kubelet keeps it in a file, which the running member follows."""
+    return {names.ANNOTATION_QUOTA: str(spec.volume_quota_bytes)} if spec.volume_quota_bytes else {}
+
+
 def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Collection[str]) -> Manifest:
     """The PodSpec with all additions. ``limited`` has the resources on which a LimitRange decides."""
     pod = dict(pod)
     member, *others = pod["containers"]
     member = {**member, "env": [*member["env"], *_history_env(spec)]}
+    if spec.volume_quota_bytes:
+        source = {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{names.ANNOTATION_QUOTA}']"}
+        files = {"items": [{"path": "bytes", "fieldRef": source}]}
+        pod["volumes"] = [*pod["volumes"], {"name": "quota", "downwardAPI": files}]
+        mount = {"name": "quota", "mountPath": _QUOTA_MOUNT, "readOnly": True}
+        member["volumeMounts"] = [*member["volumeMounts"], mount]
+        member["env"] += [
+            # For the start, and for members of version 0.1.0, which know no file.
+            {"name": "ETCD_QUOTA_BACKEND_BYTES", "valueFrom": {"fieldRef": source}},
+            {"name": "ETCD_QUOTA_FILE", "value": f"{_QUOTA_MOUNT}/bytes"},
+        ]
     if spec.has_new_defaults:
         member = _with_requests(member, limited)
         if "initContainers" in pod:
@@ -36,7 +53,9 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
         member["env"] = [*(one for one in member["env"] if one["name"] not in given), *extras.env]
         member["volumeMounts"] = [*member["volumeMounts"], *extras.mounts]
         pod["volumes"] = [*pod["volumes"], *extras.volumes]
-        if extras.service_account is not None:
+        # A pod that restores a snapshot keeps the account with which it reaches the store.
+        is_restoring = spec.restore is not None and spec.restore.service_account == pod["serviceAccountName"]
+        if extras.service_account is not None and not is_restoring:
             pod["serviceAccountName"] = extras.service_account
             del pod["automountServiceAccountToken"]  # the account decides
     return {**pod, "containers": [member, *others]}

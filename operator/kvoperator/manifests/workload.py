@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvoperator.manifests import tls
-from kvoperator.manifests.additions import hashed_additions, with_additions
+from kvoperator.manifests.additions import hashed_additions, quota_annotations, with_additions
 from kvoperator.manifests.agent import AgentStorage, agent_container
 from kvoperator.manifests.images import node_image
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
@@ -148,6 +148,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
         **DEFAULT_CONTAINER,
         **spec.pod.annotations,
         **age_annotations(spec.has_new_defaults),
+        **quota_annotations(spec),
         **tls.tls_annotations(inputs.transport),
         names.ANNOTATION_SPEC_HASH: spec_hash(spec, inputs.images, inputs.restarted_at),
         names.ANNOTATION_INITIAL_CLUSTER: initial_cluster(inputs),

@@ -18,6 +18,7 @@ __all__ = [
     "ANNOTATION_INITIAL_STATE",
     "ANNOTATION_KUBECTL_RESTART",
     "ANNOTATION_MEMBER_ID",
+    "ANNOTATION_QUOTA",
     "ANNOTATION_RECOVER_FROM",
     "ANNOTATION_REPLACE_MEMBER",
     "ANNOTATION_RESTARTED_AT",
@@ -81,6 +82,8 @@ OPERATED_LABELS: Final = {"app.kubernetes.io/name": ("kvcluster", SNAPSHOT_APP)}
 ANNOTATION_SPEC_HASH: Final = f"{GROUP}/spec-hash"
 ANNOTATION_INITIAL_CLUSTER: Final = f"{GROUP}/initial-cluster"
 ANNOTATION_INITIAL_STATE: Final = f"{GROUP}/initial-cluster-state"
+ANNOTATION_QUOTA: Final = f"{GROUP}/quota"
+"""On a pod: the quota in bytes. The running member follows it."""
 ANNOTATION_ADOPT_VOLUMES: Final = f"{GROUP}/adopt-volumes"
 ANNOTATION_CLUSTER_ID: Final = f"{GROUP}/cluster-id"
 """On a volume claim: the ID of the cluster to which the data belongs."""

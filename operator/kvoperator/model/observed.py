@@ -97,6 +97,7 @@ class ObservedPod:
     waiting_reason: str | None = None
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None
+    quota: str | None = None
     transport: Transport | None = None
     restarted_at: str | None = None
     """The time of the `kubectl rollout restart` in effect when the pod was created."""

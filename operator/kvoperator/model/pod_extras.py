@@ -19,7 +19,7 @@ _OWN_VARIABLES: Final = (
     "ETCD_QUOTA_BACKEND_BYTES",
     names.INITIAL_STATE,
 )
-_OWN_VOLUMES: Final = ("data", "tmp", names.BACKUP_VOLUME)
+_OWN_VOLUMES: Final = ("data", "tmp", "quota", names.BACKUP_VOLUME)
 _OWN_PATHS: Final = ("/var/lib/kvnode/", "/etc/kvcluster/", "/tmp/")
 
 _Entries = tuple[Mapping[str, Any], ...]
@@ -45,7 +45,7 @@ def read_pod_extras(reader: Reader) -> PodExtras | None:
     for one in reader.sections("volumes"):
         name = one.required_text("name")
         if name in _OWN_VOLUMES or name.endswith("-tls"):
-            raise SpecError(one.path("name"), name, "none of data, tmp and backup, and not end in -tls")
+            raise SpecError(one.path("name"), name, "none of data, tmp, quota, backup and *-tls")
         volumes.add(name)
     for one in reader.sections("volumeMounts"):
         name, path = one.required_text("name"), one.required_text("mountPath")

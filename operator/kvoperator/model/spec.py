@@ -149,6 +149,8 @@ class ClusterSpec:
     lost_node_timeout_s: float | None = None
     """How long a member's node may be lost before the member is replaced. None means forever."""
     progress_deadline_s: float = DEFAULT_PROGRESS_DEADLINE_S
+    volume_quota_bytes: int | None = None
+    """Not a field of the resource: the quota that follows from the volumes. Its change restarts nobody."""
     has_new_defaults: bool = False
     """Not a field of the resource: the planner copies it from what it has observed."""
     transport: Transport | None = None

@@ -61,8 +61,7 @@ def member(world: World) -> Manifest:
 
 
 def quota(world: World) -> int:
-    (flag,) = (one for one in member(world)["args"] if one.startswith("--quota-backend-bytes="))
-    return int(flag.partition("=")[2])
+    return int(pod(world)["metadata"]["annotations"][names.ANNOTATION_QUOTA])
 
 
 def env(world: World) -> dict[str, str]:
@@ -107,8 +106,9 @@ def test_the_data_decides_whether_a_cluster_is_new(own: Any, claim: Any, is_new:
     assert has_new_defaults(cluster, None, claims) is is_new
 
 
-async def test_the_quota_rises_only_when_the_volume_has_grown() -> None:
+async def test_the_quota_rises_only_when_the_volume_has_grown_and_nobody_restarts() -> None:
     world = await settled()
+    uid = pod(world)["metadata"]["uid"]
     world.allows_growth = False
     world.change_spec({"storage": {"size": "6Gi"}})
     await turns(world)
@@ -117,12 +117,14 @@ async def test_the_quota_rises_only_when_the_volume_has_grown() -> None:
     world.restart_operator()  # it forgets the refusal
     await turns(world, 30)
     assert quota(world) == 2 * GIB
+    assert pod(world)["metadata"]["uid"] == uid
 
 
 async def test_the_users_settings_replace_the_defaults() -> None:
     config = {"quota": "100Mi", "quotaCompaction": {"enabled": False}}
     world = await settled(config=config, resources={"limits": {"memory": "200Mi"}}, antiAffinity="None")
-    assert quota(world) == 100 * 2**20
+    assert f"--quota-backend-bytes={100 * 2**20}" in member(world)["args"]
+    assert "ETCD_QUOTA_FILE" not in env(world)
     assert "ETCD_QUOTA_COMPACTION" not in env(world)
     assert member(world)["resources"] == {"limits": {"memory": "200Mi"}, "requests": {"cpu": "100m"}}
     assert "topologySpreadConstraints" not in template(world)

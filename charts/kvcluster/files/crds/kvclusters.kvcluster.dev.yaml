@@ -316,8 +316,8 @@ spec:
                                 pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
                                 description: Name of the volume. Beside it goes one source, such as secret or configMap.
                                 x-kubernetes-validations:
-                                  - rule: "!(self in ['data', 'tmp', 'backup']) && !self.endsWith('-tls')"
-                                    message: data, tmp, backup and names that end in -tls are reserved for the operator
+                                  - rule: "!(self in ['data', 'tmp', 'quota', 'backup']) && !self.endsWith('-tls')"
+                                    message: data, tmp, quota, backup and names that end in -tls are reserved for the operator
                         volumeMounts:
                           type: array
                           maxItems: 16

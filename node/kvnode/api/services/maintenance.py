@@ -110,7 +110,7 @@ class MaintenanceService:
     async def status(self, request: StatusRequest, call: Call) -> StatusResponse:
         """Return this member's status, from local knowledge alone."""
         member = self._member
-        quota_bytes = member.config.quota_backend_bytes
+        quota_bytes = member.stats.file_quota_bytes or member.config.quota_backend_bytes
         cluster_version = member.applier.cluster_version
         target = cluster_version.downgrade_target
         response = StatusResponse(

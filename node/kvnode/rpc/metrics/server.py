@@ -95,7 +95,7 @@ def _requests(member: MemberPort) -> Iterator[Family]:
         "Compactions that this member began because the data neared the quota.",
         stats.quota_compactions,
     )
-    quota_bytes = member.config.quota_backend_bytes
+    quota_bytes = member.stats.file_quota_bytes or member.config.quota_backend_bytes
     yield gauge(
         "etcd_server_quota_backend_bytes",
         "Storage quota; 0 means none.",

@@ -139,11 +139,18 @@ class State:
         """
         return max(self.db_size_bytes, self.applier.store.retained_bytes)
 
+    @property
+    def quota_bytes(self) -> int | None:
+        """The quota in force, or None if there is none."""
+        file_bytes = self._stats.file_quota_bytes
+        return file_bytes if file_bytes > 0 else self._quota_bytes
+
     def has_room_for(self, kind: CommandKind, payload: bytes) -> bool:
         """Return whether a command fits into the quota.  Commands that need no space always do."""
-        if self._quota_bytes is None:
+        quota_bytes = self.quota_bytes
+        if quota_bytes is None:
             return True
-        room = self._quota_bytes - self.used_bytes
+        room = quota_bytes - self.used_bytes
         if room > len(payload) + QUOTA_MARGIN_BYTES:
             return True
         if kind is CommandKind.TXN:

@@ -145,7 +145,7 @@ class Disk:
 
     def _make_room(self, free_bytes: int) -> None:
         """Clear this member's alarm, or rewrite the state if a compaction has left space to free."""
-        quota, store = self._config.quota_backend_bytes, self._state.applier.store
+        quota, store = self._state.quota_bytes, self._state.applier.store
         is_within_quota = quota is None or self._state.used_bytes < quota * QUOTA_FREE_PART
         if is_within_quota and not self._is_low:
             self._propose(AlarmRequest.DEACTIVATE, self._own_id, "there is enough space again")
@@ -166,7 +166,7 @@ class Disk:
             return
         self._over_quota.append(refuse)
         if len(self._over_quota) == 1:
-            reason = f"the state has reached --quota-backend-bytes={self._config.quota_backend_bytes}"
+            reason = f"the state has reached --quota-backend-bytes={self._state.quota_bytes}"
             self._propose_now(
                 AlarmRequest.ACTIVATE, self._own_id, reason, AlarmType.NOSPACE, self._refuse_all
             )

@@ -51,11 +51,15 @@ class QuotaCompaction:
         self._state = state
         self._disk = disk
         self._stats = stats
-        self._quota_bytes = (config.quota_backend_bytes or 0) if config.quota_compaction else 0
         #: The writes that wait for room, oldest first, each with the timer of its timeout.
         self._waiting: dict[object, tuple[_Write, asyncio.TimerHandle]] = {}
         #: The revision to which the state was compacted when it was last rewritten.
         self._rewritten_revision = 0
+
+    @property
+    def _quota_bytes(self) -> int:
+        """The quota to keep room in, or 0."""
+        return (self._state.quota_bytes or 0) if self._config.quota_compaction else 0
 
     def over_quota(
         self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
@@ -74,18 +78,21 @@ class QuotaCompaction:
 
     async def keep_room(self) -> None:
         """Make room whenever the quota nears."""
-        state, quota_bytes = self._state, self._quota_bytes
-        usual_bytes = near_bytes = quota_bytes * NEAR_PART
-        while quota_bytes:
+        state, near_bytes = self._state, 0.0
+        while self._config.quota_compaction:
+            await asyncio.sleep(0 if self._waiting else LOOK_S)
+            if not (quota_bytes := self._quota_bytes):
+                continue
+            usual_bytes = quota_bytes * NEAR_PART
+            near_bytes = max(near_bytes, usual_bytes)
             is_urgent = bool(self._waiting) or state.applier.alarms.has_no_space
             has_worked = False
             if self._waiting or state.used_bytes >= (usual_bytes if is_urgent else near_bytes):
                 has_worked = await self._make_room(is_urgent=is_urgent)
                 near_bytes = math.inf
             # If the current values take most of the quota, don't try again after each few writes.
-            near_bytes = max(usual_bytes, min(near_bytes, (3 * state.used_bytes + quota_bytes) / 4))
+            near_bytes = min(near_bytes, (3 * state.used_bytes + quota_bytes) / 4)
             self._release(may_wait=has_worked or not is_urgent)
-            await asyncio.sleep(0 if has_worked and self._waiting else LOOK_S)
 
     def _release(self, *, may_wait: bool) -> None:
         """Pass on the waiting writes that fit now.  Refuse the others, unless they may wait."""

@@ -8,7 +8,7 @@ from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["with_defaults"]
 
-# The quota is part of the spec's hash: with other numbers here, an upgrade would restart members.
+# Running members follow the quota, so never change these numbers to make it smaller.
 _VOLUME_PARTS: Final = 3
 """The data, a snapshot from the leader, and the log together with LevelDB's rewriting."""
 _LARGEST_QUOTA_BYTES: Final = 8 * 2**30
@@ -23,5 +23,5 @@ def with_defaults(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     used = (claim for claim in observed.claims if claim.ordinal < spec.replicas)
     sizes = (claim.capacity_bytes or claim.requested_bytes for claim in used)
     size_bytes = min([spec.storage_bytes, *filter(None, sizes)])
-    quota_bytes = spec.config.quota_bytes or min(size_bytes // _VOLUME_PARTS, _LARGEST_QUOTA_BYTES)
-    return replace(spec, has_new_defaults=True, config=replace(spec.config, quota_bytes=quota_bytes))
+    quota_bytes = None if spec.config.quota_bytes else min(size_bytes // _VOLUME_PARTS, _LARGEST_QUOTA_BYTES)
+    return replace(spec, has_new_defaults=True, volume_quota_bytes=quota_bytes)

@@ -2,6 +2,7 @@
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.storage import is_template_outdated
+from kvoperator.manifests.additions import quota_annotations
 from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim, PatchPod
@@ -30,6 +31,8 @@ def label_pods(context: Context) -> Decision | None:
                 labels[names.LABEL_ROLE] = role.value
         if is_founded and pod.initial_state != STATE_EXISTING:
             annotations = _existing_annotations(context)
+        if pod.quota != str(context.spec.volume_quota_bytes):
+            annotations |= quota_annotations(context.spec)
         # While the StatefulSet is replaced, a pod needs another owner, or it would outlive a deleted cluster.
         needs_owner = is_replacing or (pod.is_held and pod.is_orphan)
         is_held = None if needs_owner == pod.is_held else needs_owner
