@@ -62,6 +62,7 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 # The tests marked `nightly` include the second transport and all set-ups of `make setups`.
 nightly: $(VENV)/.installed ## run every test at full size and the long hunts, and go on after a failure; takes hours; needs root and Go
 	tests/kube/kube build
+	tests/kube/kube build cert-manager
 	KVTEST_THOROUGH=1 $(MAKE) --jobs 1 --keep-going MARKS= \
 	  test patched mutants sim requests fuzz failpoints administrator chaos e2e fire fresh
 

@@ -48,6 +48,13 @@ Services, because Kubernetes deletes them together with their owner. It deletes 
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, update, patch, delete]
+# For tls.issuerRef. These rules do no harm where cert-manager is not installed.
+- apiGroups: [cert-manager.io]
+  resources: [certificates]
+  verbs: [get, list, create, patch, delete]
+- apiGroups: [cert-manager.io]
+  resources: [certificaterequests]
+  verbs: [list]
 - apiGroups: [""]
   resources: [events]
   verbs: [create, list]

@@ -101,6 +101,9 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
     else:
         for_clients, for_peers = server_secret(cluster), peer_secret(cluster)
         for_operator = operator_secret(cluster)
+        if managed.issuer is not None:
+            # One issuer signs for clients and peers, so only this name keeps clients out of the peer port.
+            host_name = f"peer.{cluster}.kvcluster.internal"
     return TlsSpec(
         client_secret=for_clients,
         peer_secret=for_peers,
