@@ -21,7 +21,7 @@ def with_defaults(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     # The quota rises only when all volumes have grown.
     # Volumes that former members have left don't count.
     used = (claim for claim in observed.claims if claim.ordinal < spec.replicas)
-    sizes = (claim.capacity_bytes or claim.requested_bytes for claim in used)
-    size_bytes = min([spec.storage_bytes, *filter(None, sizes)])
+    sizes = (size for claim in used for size in (claim.capacity_bytes, claim.requested_bytes) if size)
+    size_bytes = min(sizes, default=spec.storage_bytes)
     quota_bytes = None if spec.config.quota_bytes else min(size_bytes // _VOLUME_PARTS, _LARGEST_QUOTA_BYTES)
     return replace(spec, has_new_defaults=True, volume_quota_bytes=quota_bytes)
