@@ -84,8 +84,8 @@ class UpgradeFacts:
 
 def read_upgrade_spec(reader: Reader) -> UpgradeSpec:
     target = reader.value("snapshotTarget")
-    if target is not None and not (isinstance(target, Mapping) and len(target) == 1):
-        raise SpecError(reader.path("snapshotTarget"), None, "set to exactly one place, such as pvc or s3")
+    if target is not None and not isinstance(target, Mapping):
+        raise SpecError(reader.path("snapshotTarget"), target, "an object")
     found = UpgradeSpec(snapshot_target=target, forced_version=reader.text("forceVersion"))
     reader.refuse_others()
     return found
