@@ -1125,8 +1125,8 @@ spec:
                         Where to store a snapshot before the first pod is upgraded, like the target of a KVSnapshot.
                         By default, no snapshot is taken.
                       x-kubernetes-validations:
-                        - rule: has(self.pvc) != has(self.s3)
-                          message: exactly one of snapshotTarget.pvc and snapshotTarget.s3 must be set
+                        - rule: "[has(self.pvc), has(self.s3), has(self.gcs), has(self.azure)].exists_one(x, x)"
+                          message: exactly one of pvc, s3, gcs and azure must be set
                       properties:
                         pvc:
                           type: object
@@ -1172,7 +1172,13 @@ spec:
                               maxLength: 253
                               description: >-
                                 Name of a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without it,
-                                the pod needs an AWS role.
+                                the pod's service account needs an AWS role.
+                            caSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose key ca.crt has the private CA of the store's certificate.
                             addressingStyle:
                               type: string
                               enum: [Auto, Path, Virtual]
@@ -1180,6 +1186,76 @@ spec:
                               description: >-
                                 Whether the bucket's name is in the URL's path or in its host name (Virtual). With Auto,
                                 the default, the client chooses. Many S3-compatible stores need Path.
+                        gcs:
+                          type: object
+                          required: [bucket]
+                          description: A bucket in Google Cloud Storage.
+                          properties:
+                            bucket: {type: string, minLength: 1, maxLength: 255, description: Name of the bucket.}
+                            prefix: {type: string, maxLength: 512, description: Folder to put the file in.}
+                            endpoint:
+                              type: string
+                              maxLength: 512
+                              pattern: '^https?://.+$'
+                              description: URL of the store. The default is the cloud's own.
+                            credentialsSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret with the key GOOGLE_SERVICE_ACCOUNT_KEY. Without it, the pod's
+                                service account needs access.
+                            caSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                        azure:
+                          type: object
+                          required: [account, container]
+                          description: A container in Azure Blob Storage.
+                          properties:
+                            account:
+                              type: string
+                              pattern: '^[a-z0-9]{3,24}$'
+                              description: Name of the storage account.
+                            container: {type: string, minLength: 1, maxLength: 63, description: Name of the container.}
+                            prefix: {type: string, maxLength: 512, description: Folder to put the file in.}
+                            endpoint:
+                              type: string
+                              maxLength: 512
+                              pattern: '^https?://.+$'
+                              description: URL of the store. The default is the cloud's own.
+                            credentialsSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret with the key AZURE_STORAGE_ACCOUNT_KEY. Without it, the pod's
+                                service account needs access.
+                            caSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                        encryption:
+                          type: object
+                          required: [secretName]
+                          description: Encrypts the file with age. By default, it is not encrypted.
+                          properties:
+                            secretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose entry "key" has a key from age-keygen. The public key is
+                                enough to take a snapshot, but not to restore it.
+                        compression:
+                          type: string
+                          enum: [None, Zstd]
+                          description: How to compress the file. The default is None.
                 hibernated:
                   type: boolean
                   description: >-
