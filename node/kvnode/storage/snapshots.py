@@ -241,6 +241,11 @@ class SnapshotReader:
         #: SHA-256 of all complete frames.
         self._digest = hashlib.sha256()
 
+    @property
+    def header(self) -> SnapshotHeader | None:
+        """The header, once it has arrived."""
+        return self._header
+
     def feed(self, data: bytes | memoryview) -> list[tuple[bytes, bytes]]:
         """Take the next piece; return the records of the frames that it completes.
 

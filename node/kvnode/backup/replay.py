@@ -1,0 +1,174 @@
+"""Applies a stream of changes to a snapshot, at the same revisions.
+
+An event has all the fields of its record, and new records follow all older ones in key order.  So the result
+is the snapshot's records and then those of the events.  This needs no database, and memory only for leases
+and users.
+"""
+
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from itertools import chain
+from typing import Final
+
+from kvnode.auth.store import ENABLED_KEY, REVISION_KEY
+from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Hash, Kind, decode_leases, decode_records
+from kvnode.mvcc.records import encode_tombstone
+from kvnode.mvcc.store import COMPACT_KEY
+from kvnode.pb.kv_pb2 import Event
+from kvnode.storage.errors import SnapshotError
+from kvnode.storage.keyspace import (
+    LEASE_PREFIX,
+    REVISION_PREFIX,
+    ROLE_PREFIX,
+    USER_PREFIX,
+    lease_key,
+    revision_key,
+)
+from kvnode.storage.seal import seal_record
+from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader, SnapshotWriter
+
+__all__ = ["Replay", "auth_state", "is_about_users", "records_of"]
+
+Record = tuple[bytes, bytes]
+
+#: A lease's TTL and its remaining time, as the lessor stores them.
+_LEASE: Final = struct.Struct(">qq")
+_CHUNK_BYTES: Final = 1 << 20
+
+
+def records_of(change: Change) -> Iterator[Record]:
+    """Yield the records that a member has written for the events of a change."""
+    for sub, event in enumerate(change.events):
+        if event.type == Event.DELETE:
+            yield revision_key(change.revision, sub, True), encode_tombstone(event.kv.key)
+        else:
+            yield revision_key(change.revision, sub), event.kv.SerializeToString()
+
+
+def is_about_users(key: bytes) -> bool:
+    """Return whether a record of the state belongs to users, roles or authentication."""
+    return key[:1] in (USER_PREFIX, ROLE_PREFIX) or key in (ENABLED_KEY, REVISION_KEY)
+
+
+def auth_state(records: dict[bytes, bytes]) -> tuple[int, bool]:
+    """Return the auth revision in these records, and whether authentication is on."""
+    return int.from_bytes(records.get(REVISION_KEY, b"\1"), "big"), ENABLED_KEY in records
+
+
+class Replay:
+    """The state after a snapshot and the changes that follow it.  It can be read once.
+
+    Args:
+        name: The snapshot's name in errors.
+        snapshot: Its bytes.
+        changes: Yields the changes; those that the snapshot has are skipped.  It is called twice, because
+            leases and users precede all revisions in a snapshot.
+
+    Raises:
+        SnapshotError: The snapshot is damaged, or the changes skip a revision.
+    """
+
+    def __init__(self, name: str, snapshot: Iterable[bytes], changes: Callable[[], Iterable[Change]]) -> None:
+        self._name, self._changes = name, changes
+        self._reader = SnapshotReader(name, allows_digest=True)
+        self._revisions = self._read(snapshot)
+        #: The records before the first revision.
+        self._head: dict[bytes, bytes] = {}
+        for key, value in self._revisions:
+            if key >= REVISION_PREFIX:
+                self._revisions = chain([(key, value)], self._revisions)
+                break
+            self._head[key] = value
+        assert self._reader.header is not None
+        self._base: SnapshotHeader = self._reader.header
+        self.revision = self._base.revision
+        self.compact_revision = self._base.compact_revision
+        #: When the last revision after the snapshot was seen, or 0.
+        self.time_ms = 0
+        #: The last hash among the changes that the result can be compared with.
+        self.hash: Hash | None = None
+        for change in self._new_changes():
+            self._apply(change)
+
+    def records(self) -> Iterator[Record]:
+        """Yield all records in key order."""
+        if self.compact_revision != self._base.compact_revision:
+            # The member deletes the compacted records when it starts.
+            self._head[COMPACT_KEY] = self.compact_revision.to_bytes(8, "big", signed=True)
+        yield from sorted(self._head.items())
+        yield from self._revisions
+        if self.revision > self._base.revision:
+            for change in self._new_changes():
+                yield from records_of(change)
+            index, term, _ = self._base.metadata
+            yield seal_record(self.revision, index, term, self.revision, 0)
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the result as a snapshot."""
+        header = replace(self._base, revision=self.revision, compact_revision=self.compact_revision)
+        return iter(SnapshotWriter(_View(self.records()), header, chunk_bytes=_CHUNK_BYTES))
+
+    def _read(self, snapshot: Iterable[bytes]) -> Iterator[Record]:
+        for piece in snapshot:
+            yield from self._reader.feed(piece)
+        self._reader.finish()
+
+    def _new_changes(self) -> Iterator[Change]:
+        revision = self._base.revision
+        for change in self._changes():
+            expected = revision + (change.kind is Kind.EVENTS)
+            if change.revision > expected:
+                raise SnapshotError(self._name, f"the changes after it lack revision {revision + 1}")
+            if change.revision == expected:
+                revision = expected
+                yield change
+
+    def _apply(self, change: Change) -> None:
+        match change.kind:
+            case Kind.EVENTS:
+                self.revision, self.time_ms = change.revision, change.time_ms
+                for event in change.events:
+                    # A key without its lease would never expire.
+                    if event.kv.lease:
+                        self._head.setdefault(_lease_key(event.kv.lease), _LEASE.pack(UNKNOWN_TTL_S, 0))
+            case Kind.LEASES | Kind.ALL_LEASES:
+                if change.kind is Kind.ALL_LEASES:
+                    self._forget(lambda key: key.startswith(LEASE_PREFIX))
+                for lease_id, ttl_s in decode_leases(change.data).items():
+                    if ttl_s:
+                        self._head[_lease_key(lease_id)] = _LEASE.pack(ttl_s, 0)
+                    else:
+                        self._head.pop(_lease_key(lease_id), None)
+            case Kind.USERS:
+                records = decode_records(change.data)
+                if auth_state(records)[0] >= auth_state(self._head)[0]:
+                    self._forget(is_about_users)
+                    self._head.update(records)
+            case Kind.COMPACTION:
+                mark = int.from_bytes(change.data, "big", signed=True)
+                self.compact_revision = max(self.compact_revision, mark)
+            case Kind.HASH:
+                found = Hash.decode(change.data)
+                if found.compact_revision >= self._base.compact_revision and found.revision <= self.revision:
+                    self.hash = found
+
+    def _forget(self, is_meant: Callable[[bytes], bool]) -> None:
+        self._head = {key: value for key, value in self._head.items() if not is_meant(key)}
+
+
+def _lease_key(lease_id: int) -> bytes:
+    return lease_key(lease_id % (1 << 64))
+
+
+class _View:
+    """The part of ``ReadView`` that ``SnapshotWriter`` uses: one pass over all records."""
+
+    def __init__(self, records: Iterator[Record]) -> None:
+        self._records = records
+
+    def get(self, key: bytes, /) -> bytes | None:
+        raise TypeError("a replay can only be read in order")
+
+    def iterate(self, *_: object, **__: object) -> Iterator[Record]:
+        return self._records
