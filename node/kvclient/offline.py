@@ -1,7 +1,7 @@
 """Works with snapshot files and data directories without a running cluster.
 
-Only this module and `dumps` import `kvnode.storage` and modules that use it, and only inside their functions.
-So the rest of the client works without the dependencies of a member.
+This module and `dumps` import `kvnode.storage` and modules that use it only inside their functions.  So the
+client, except for its package `backup`, works without the dependencies of a member.
 """
 
 import os

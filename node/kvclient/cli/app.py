@@ -314,6 +314,7 @@ def _close_names(name: str, names: Sequence[str]) -> list[str]:
 _COMMANDS: Final = {
     "alarm": ("maintenance:alarm", "List alarms, or clear them."),
     "auth": ("auth:auth", "Turn authentication on or off."),
+    "backup": ("backup:backup", "Keep backups in a folder or bucket, and restore any moment."),
     "check": ("check:check", "Measure the cluster's performance."),
     "compaction": ("kv:compaction", "Delete the history before a revision."),
     "completion": ("completion:completion", "Print a completion script for your shell."),

@@ -16,7 +16,7 @@ from kvclient.errors import KvClientError
 from kvclient.output.printer import SavedFile
 from kvclient.snapshot_file import save_snapshot
 
-__all__ = ["snapshot"]
+__all__ = ["progress", "restore", "snapshot"]
 
 _EXIT_INTERRUPTED: Final = 5
 _TOO_SLOW: Final = "the snapshot was not complete within --command-timeout"
@@ -34,7 +34,7 @@ def save(file: Path) -> None:
     if not file.parent.is_dir():
         raise CommandFailedError(f"the directory {file.parent} does not exist", exit_code=_EXIT_INTERRUPTED)
     try:
-        with _progress(str(file)) as report:
+        with progress(str(file)) as report:
             saved = session().run(lambda client: _save(client, file, report))
     except (KvClientError, OSError) as error:
         text = describe(error) if isinstance(error, KvClientError) else str(error) or _TOO_SLOW
@@ -141,7 +141,7 @@ def restore(
 
 
 @contextmanager
-def _progress(name: str) -> Iterator[Callable[[int, int], None] | None]:
+def progress(name: str) -> Iterator[Callable[[int, int], None] | None]:
     """Show a progress bar if standard error is a terminal."""
     if not sys.stderr.isatty():
         yield None

@@ -1,0 +1,128 @@
+"""Restores a point from an archive alone.  All calls block."""
+
+import logging
+import os
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from hashlib import sha256
+from itertools import takewhile
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+from kvnode.backup.changes import Change, decode_changes
+from kvnode.backup.replay import Replay
+from kvnode.storage.directories import sync_directory
+from kvnode.storage.errors import SnapshotError
+
+from kvclient.backup.archive import Archive, Progress
+from kvclient.backup.catalog import Point, Window
+from kvclient.backup.errors import BackupError, DamagedFileError
+from kvclient.backup.threads import map_ahead
+
+__all__ = ["Restored", "replayed", "restore_file", "write_file"]
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_READ_BYTES: Final = 1 << 20
+
+
+class Restored(NamedTuple):
+    """The point that was restored."""
+
+    revision: int
+    #: When that revision was archived.
+    time_ms: int
+
+
+def restore_file(
+    archive: Archive, point: Point, path: Path, *, scratch: Path | None = None, on_progress: Progress = None
+) -> Restored:
+    """Write a point as an ordinary snapshot file, completely or not at all.
+
+    Raises:
+        BackupError: The point can't be restored.  The message names the nearest one that can.
+        StoreError: The store can't be reached.
+        OSError: The file can't be written.
+    """
+
+    def write(replay: Replay, window: Window) -> Restored:
+        write_file(replay.pieces(), path)
+        return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms)
+
+    return replayed(archive, point, write, scratch=scratch or path.parent, on_progress=on_progress)
+
+
+def replayed(
+    archive: Archive,
+    point: Point,
+    use: Callable[[Replay, Window], T],
+    *,
+    scratch: Path | None = None,
+    on_progress: Progress = None,
+) -> T:
+    """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it."""
+    catalog = archive.catalog()
+    damaged: dict[str, str] = {}
+    while True:
+        try:
+            window = catalog.choose(point, damaged)
+        except BackupError as error:
+            raise BackupError("; ".join([*list(damaged.values())[:1], str(error)])) from None
+        try:
+            result = _replay(archive, window, point, use, scratch, on_progress)
+        except DamagedFileError as error:
+            damaged[error.name] = str(error)
+        except SnapshotError as error:
+            damaged[window.snapshot.name] = str(error)
+        else:
+            for problem in damaged.values():
+                logger.warning("%s; an older snapshot was used", problem)
+            return result
+
+
+def _replay(
+    archive: Archive,
+    window: Window,
+    point: Point,
+    use: Callable[[Replay, Window], T],
+    scratch: Path | None,
+    on_progress: Progress,
+) -> T:
+    def is_wanted(change: Change) -> bool:
+        is_too_high = point.revision is not None and change.revision > point.revision
+        return not is_too_high and (point.time_ms is None or change.time_ms <= point.time_ms)
+
+    # The replay reads the changes twice, so they are downloaded first.
+    with tempfile.TemporaryFile(dir=scratch) as spool:
+        segments = window.segments_to(point)
+        for segment, stored in zip(segments, map_ahead(archive.stored_segment, segments), strict=True):
+            spool.writelines(map(Change.encode, archive.changes(segment, stored)))
+
+        def changes() -> Iterator[Change]:
+            spool.seek(0)
+            return takewhile(is_wanted, decode_changes(iter(partial(spool.read, _READ_BYTES), b"")))
+
+        name = archive.store.url(window.snapshot.name)
+        return use(Replay(name, archive.snapshot(window.snapshot, on_progress), changes), window)
+
+
+def write_file(pieces: Iterable[bytes], path: Path) -> None:
+    """Write a snapshot and its SHA-256.  The file gets its name only when it is complete."""
+    descriptor, part = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".part")
+    try:
+        with open(descriptor, "wb") as file:
+            digest = sha256()
+            for piece in pieces:
+                digest.update(piece)
+                file.write(piece)
+            file.write(digest.digest())
+            file.flush()
+            os.fsync(descriptor)
+        os.replace(part, path)
+    except BaseException:
+        Path(part).unlink(missing_ok=True)
+        raise
+    sync_directory(path.parent)

@@ -1,0 +1,111 @@
+"""Compares `kvctl backup` with etcd's tools, and measures what a continuous backup costs a member.
+
+Each server is one member on 127.0.0.1, and the archive is a folder. Half of each value is random.
+"""
+
+import argparse
+import asyncio
+import os
+import random
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvnode.pb import rpc_pb2 as pb
+from load import closed_loop, connect
+from servers import PROGRAMS, SERVERS, Cluster, running_cluster
+
+__all__: list[str] = []
+
+KVCTL = [sys.executable, "-m", "kvclient"]
+VALUE_BYTES = 20_000
+
+
+async def put(cluster: Cluster, count: int, value_bytes: int) -> None:
+    def request(number: int) -> bytes:
+        value = random.randbytes(value_bytes // 2).ljust(value_bytes)
+        return pb.PutRequest(key=b"%d/%d" % (value_bytes, number), value=value).SerializeToString()
+
+    async with asyncio.timeout(60), Client(cluster.endpoints) as client:
+        while True:
+            try:
+                await client.get("ready")
+                break
+            except KvClientError:
+                await asyncio.sleep(0.1)
+    connections = await connect(cluster.endpoints[0], 4)
+    await closed_loop(connections, "/etcdserverpb.KV/Put", request, clients=32, total=count, timeout_s=3600)
+
+
+def measure(what: str, *command: object) -> None:
+    """Run a command, and print its time and its peak memory."""
+    started_s = time.monotonic()
+    with tempfile.TemporaryFile() as output:
+        process = subprocess.Popen(list(map(str, command)), stdout=output, stderr=output)
+        _, process.returncode, usage = os.wait4(process.pid, 0)
+        if process.returncode:
+            output.seek(0)
+            sys.exit(f"{what} failed: {output.read().decode()}")
+    print(f"{what:<26}{time.monotonic() - started_s:7.1f} s{usage.ru_maxrss / 1024:7.0f} MiB", flush=True)
+
+
+def compare(directory: Path, count: int) -> None:
+    file, archive = directory / "etcd.snapshot", directory / "archive"
+    with running_cluster(SERVERS["etcd"], 1, directory / "etcd") as cluster:
+        asyncio.run(put(cluster, count, VALUE_BYTES))
+        measure(
+            "etcdctl snapshot save", PROGRAMS / "etcdctl", *cluster.client_flags, "snapshot", "save", file
+        )
+    target = f"--data-dir={directory}/restored"
+    measure("etcdutl snapshot restore", PROGRAMS / "etcdutl", "snapshot", "restore", file, f"{target}-etcd")
+    with running_cluster(SERVERS["ours"], 1, directory / "ours") as cluster:
+        asyncio.run(put(cluster, count, VALUE_BYTES))
+        measure("kvctl backup run", *KVCTL, *cluster.client_flags, "backup", "run", archive)
+    measure("kvctl backup restore", *KVCTL, "backup", "restore", archive, f"{target}-ours")
+    measure("kvctl backup verify", *KVCTL, "backup", "verify", archive, f"--scratch-dir={directory}")
+
+
+def cpu_per_put_us(directory: Path, count: int, *, is_archived: bool) -> float:
+    with running_cluster(SERVERS["ours"], 1, directory) as cluster:
+        asyncio.run(put(cluster, 1000, 100))
+        command = [*KVCTL, *cluster.client_flags, "backup", "run", str(directory / "archive"), "--continuous"]
+        archiver = subprocess.Popen(command, stderr=subprocess.DEVNULL) if is_archived else None
+        try:
+            while archiver and archiver.poll() is None and not any(directory.glob("archive/*/changes/*.zst")):
+                time.sleep(0.1)
+            before_s = cluster.cpu_s()
+            asyncio.run(put(cluster, count, 256))
+            while (
+                archiver and archiver.poll() is None and not any(directory.rglob(f"*-{count + 1001}-*.zst"))
+            ):
+                time.sleep(0.1)
+            if archiver and archiver.poll() is not None:
+                sys.exit("the archiver has exited")
+            return (cluster.cpu_s() - before_s) / count * 1e6
+        finally:
+            if archiver:
+                archiver.kill()
+                archiver.wait()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument(
+        "--megabytes", type=int, default=3000, help="size of the data; needs 10 times the disk"
+    )
+    parser.add_argument("--puts", type=int, default=200_000, help="puts for measuring the member's CPU")
+    parser.add_argument("--directory", default="/var/tmp")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(dir=options.directory) as name:
+        compare(Path(name), options.megabytes * 1_000_000 // VALUE_BYTES)
+        alone = cpu_per_put_us(Path(name, "alone"), options.puts, is_archived=False)
+        archived = cpu_per_put_us(Path(name, "archived"), options.puts, is_archived=True)
+    print(f"CPU per put: {alone:.0f} µs, while archived {archived:.0f} µs ({archived / alone - 1:+.0%})")
+
+
+if __name__ == "__main__":
+    main()
