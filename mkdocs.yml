@@ -43,6 +43,7 @@ nav:
       - Write an application: docs/guides/applications.md
       - Install and upgrade: docs/guides/install-and-upgrade.md
       - Back up and restore: docs/guides/back-up-and-restore.md
+      - Continuous backups: docs/guides/continuous-backups.md
       - TLS and users: docs/guides/tls-and-users.md
       - Users: docs/guides/users.md
       - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md
@@ -54,6 +55,7 @@ nav:
       - kvctl: docs/reference/kvctl.md
       - Flags of kvnode: docs/reference/kvnode-flags.md
       - Exit codes: docs/reference/exit-codes.md
+      - Backup archive: docs/reference/backup-archive.md
       - Custom resources: docs/reference/resources.md
       - Metrics: docs/reference/metrics.md
       - Audit log and JSON: docs/reference/audit-log-and-json.md
