@@ -3,9 +3,11 @@
 from typing import Any
 
 import pytest
+import yaml
 from kvnode.apply.levels import FEATURE_LEVEL
 from kvoperator.clients.kube import CLUSTERS, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.model.upgrade import ANNOTATION_RETRY, why_too_old
+from kvtest.documents import ROOT
 from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import CRASHING_VERSION, HANGING_VERSION, NAME, NAMESPACE, World
 
@@ -210,6 +212,17 @@ async def test_a_downgrade_needs_a_version_that_understands_the_feature_level(
     await turns(world, 12)
     assert versions(world) == [new if is_allowed else old]
     assert world.condition("Ready")["reason"] == ("AllGood" if is_allowed else "UpgradeRefused")
+
+
+def test_the_target_of_an_upgrade_has_the_fields_of_a_snapshot() -> None:
+    def fields(plural: str, *path: str) -> Any:
+        crd = yaml.safe_load((ROOT / "crds" / f"{plural}.kvcluster.dev.yaml").read_text())
+        schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+        for name in ("spec", *path):
+            schema = schema["properties"][name]
+        return schema["properties"], [one["rule"] for one in schema["x-kubernetes-validations"]]
+
+    assert fields("kvclusters", "upgrade", "snapshotTarget") == fields("kvsnapshots", "target")
 
 
 def test_the_operator_knows_the_members_highest_feature_level() -> None:
