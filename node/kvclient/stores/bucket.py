@@ -46,7 +46,7 @@ class Bucket(Store):
     def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
         part = max(_PART_BYTES, size_hint // _PLANNED_PARTS)
 
-        def copy(file: io.BufferedWriter) -> None:
+        def copy(file: io.BufferedIOBase) -> None:
             for piece in [data] if isinstance(data, bytes) else data:
                 for start in range(0, len(piece), PIECE_BYTES):
                     file.write(piece[start : start + PIECE_BYTES])

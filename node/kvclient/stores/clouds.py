@@ -30,12 +30,14 @@ def connect(scheme: str, bucket: str, options: StoreOptions, *, root: str, has_c
     common: Any = {"client_options": client, "retry_config": retry}
     endpoint = options.endpoint and _checked(options.endpoint)
     if scheme == "gs":
-        return GCSStore(bucket, **common, **({"base_url": endpoint} if endpoint else {}))
+        common |= {"base_url": endpoint} if endpoint else {}
+        return GCSStore(bucket, **common)
     if scheme == "az":
         common |= _variables(
             account_name="AZURE_STORAGE_ACCOUNT_NAME", account_key="AZURE_STORAGE_ACCOUNT_KEY"
         )
-        return AzureStore(bucket, **common, **({"endpoint": endpoint} if endpoint else {}))
+        common |= {"endpoint": endpoint} if endpoint else {}
+        return AzureStore(bucket, **common)
     common |= _variables(
         access_key_id="AWS_ACCESS_KEY_ID",
         secret_access_key="AWS_SECRET_ACCESS_KEY",

@@ -57,7 +57,7 @@ class _Sink(io.RawIOBase):
         return len(data)
 
 
-def written_by(write: Callable[[io.BufferedWriter], object]) -> Generator[bytes]:
+def written_by(write: Callable[[io.BufferedIOBase], object]) -> Generator[bytes]:
     """What ``write`` writes to its file. It runs in a thread, at most a few pieces ahead."""
     sink = _Sink()
 
