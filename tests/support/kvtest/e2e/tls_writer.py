@@ -1,0 +1,54 @@
+"""Controls a writer that can switch to TLS and back."""
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+from kvtest.e2e.cluster import Cluster
+from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.pods import restricted_pod
+from kvtest.e2e.writer import FETCH, PORT, PROGRAM, Writer
+
+POD = "tls-writer"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsWriter(Writer):
+    def use_tls(self) -> None:
+        # A change to the pod makes the kubelet update its volumes at once.
+        self.kubernetes.kubectl("annotate", "pod", POD, "tls=on", "--overwrite")
+        eventually(
+            "the Secret is mounted", lambda: "tls.key" in self.kubernetes.execute(POD, "ls", "/tls"), 150
+        )
+        self.kubernetes.execute(POD, "touch", "/state/tls")
+        self.assert_writes(more=30)
+
+    def use_plaintext(self) -> None:
+        self.kubernetes.execute(POD, "rm", "/state/tls")
+        self.assert_writes(more=30)
+
+    def _ask(self, path: str) -> dict[str, Any]:
+        url = f"http://127.0.0.1:{PORT}{path}"
+        return json.loads(self.kubernetes.execute(POD, "python", "-c", FETCH, url, timeout_s=180))
+
+
+def start_tls_writer(cluster: Cluster, *, image: str, node: str | None) -> TlsWriter:
+    files = (PROGRAM, PROGRAM.with_name("tls_writer_program.py"))
+    data = {one.name: one.read_text() for one in files}
+    program = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POD}, "data": data}
+    pod = restricted_pod(
+        POD, image=image, command=["python", f"/program/{files[1].name}", str(PORT)], node=node
+    )
+    pod["spec"]["volumes"] = [
+        {"name": "program", "configMap": {"name": POD}},
+        {"name": "state", "emptyDir": {}},
+        {"name": "tls", "secret": {"secretName": f"{cluster.name}-operator-tls", "optional": True}},
+    ]
+    container = pod["spec"]["containers"][0]
+    container["env"] = [{"name": "ENDPOINT", "value": cluster.endpoint}]
+    container["volumeMounts"] = [
+        {"name": one["name"], "mountPath": f"/{one['name']}"} for one in pod["spec"]["volumes"]
+    ]
+    cluster.kubernetes.apply(program, pod)
+    cluster.kubernetes.kubectl("wait", f"pod/{POD}", "--for=condition=Ready", "--timeout=90s", timeout_s=100)
+    return TlsWriter(kubernetes=cluster.kubernetes)
