@@ -1,12 +1,16 @@
 """TLS is turned on, renewed, moved to other authorities and turned off, while another process writes."""
 
 import base64
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
+import yaml
 from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
+from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.timeline import Timeline
@@ -124,3 +128,22 @@ def test_tls_is_turned_off(cluster: Cluster, client: TlsWriter, timeline: Timeli
     with checked(timeline, client, "TLS turned off"):
         change(cluster, None)
     assert (schemes(cluster, "client"), schemes(cluster, "peer")) == ({"http"}, {"https"})
+
+
+def test_the_guide_works(workload: Kubernetes, tmp_path: Path):
+    cluster = Cluster(kubernetes=workload, name="guide")
+    for block in blocks("sh", "yaml"):
+        if block.document != "docs/guides/tls-and-users.md":
+            continue
+        text = block.text.replace("demo", cluster.name).replace(".default.", f".{workload.namespace}.")
+        if text.startswith("apiVersion"):
+            workload.kubectl("delete", "kvcluster", cluster.name, "--ignore-not-found", timeout_s=200)
+            storage = {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}
+            cluster.create(**yaml.safe_load(text)["spec"], replicas=1, storage=storage)
+        else:
+            script = text.replace("kubectl ", f"kubectl -n {workload.namespace} ")
+            subprocess.run(["bash", "-eo", "pipefail", "-c", script], cwd=tmp_path, check=True)
+        cluster.wait_settled(1, 240)
+    assert "BEGIN CERTIFICATE" in (tmp_path / "ca.crt").read_text()
+    assert schemes(cluster, "client") == {"http", "https"}
+    workload.kubectl("delete", "kvcluster", cluster.name, "--wait=false")

@@ -4,6 +4,7 @@ import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
@@ -21,6 +22,8 @@ _BACKDATED_S: Final = 300
 """A certificate is valid from this long before it is issued, because the nodes' clocks may be behind."""
 _DELIVERY_S: Final = 180
 """The kubelet may take two minutes to update a mounted Secret."""
+_REMEMBERED: Final = 2048
+"""Every pass over a cluster asks about the same certificates, at most five."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +92,7 @@ def issue(
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
+@lru_cache(maxsize=_REMEMBERED)
 def facts_of(pair: KeyPair) -> Facts | None:
     """None if the certificate or the key is damaged, or if they don't belong together."""
     try:
@@ -107,6 +111,7 @@ def facts_of(pair: KeyPair) -> Facts | None:
     )
 
 
+@lru_cache(maxsize=_REMEMBERED)
 def is_issued_by(certificate: bytes, authority: bytes) -> bool:
     try:
         issuer = x509.load_pem_x509_certificate(authority)

@@ -43,7 +43,7 @@ async def test_clients_and_peers_have_separate_authorities_and_no_key_is_shown()
 async def test_authorities_and_certificates_that_live_for_minutes_are_renewed_without_a_restart() -> None:
     world = await managed(certificateLifetimeSeconds=240, authorityLifetimeSeconds=900)
     pods, first = pod_uids(world), content(world, "demo-peer-ca")["tls.crt"]
-    await turns(world, 250, seconds=4)
+    await turns(world, 140, seconds=7)
     assert first not in content(world, "demo-peer-tls")["ca.crt"]
     assert pod_uids(world) == pods
 

@@ -64,7 +64,7 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     peer = _step(wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not have_moved)
     pending = "changing TLS: waiting for the members"
     overlap_s = spec.tls.overlap_s if spec.tls is not None else DEFAULT_OVERLAP_S
-    if _is_overlapping(clients, client) and any(now_s < pod.created_s + overlap_s for pod in observed.pods):
+    if _is_overlapping(clients, client) and not _has_lasted(observed, now_s - overlap_s):
         client, peer = clients[-1], peers[-1]
         pending = f"changing TLS: serving clients the old and the new way for {overlap_s} s"
     # A pod can't start without its Secrets.
@@ -135,6 +135,14 @@ def _is_overlapping(present: Sequence[Side], step: Side) -> bool:
     last = present[-1]
     ends_one = (last.serves_both and not step.serves_both) or (last.authorities and last != step)
     return bool(ends_one) and all(one == last for one in present)
+
+
+def _has_lasted(observed: Observed, since_s: float) -> bool:
+    """Whether all pods have existed since that time. If none can start, waiting would help no client."""
+    pods, replicas = observed.pods, observed.workload.replicas if observed.workload is not None else 0
+    if pods and all(pod.waiting_reason == "CrashLoopBackOff" for pod in pods):
+        return True
+    return len(pods) >= max(replicas, 1) and all(pod.created_s <= since_s for pod in pods)
 
 
 def _uses_tls(wanted: Side, present: Sequence[Side]) -> bool:

@@ -1,7 +1,6 @@
 """TLS in the simulated Kubernetes: changes that a user makes, and whether members can still talk."""
 
 import base64
-from functools import cache
 from itertools import permutations
 from typing import Any
 
@@ -60,12 +59,10 @@ def served(pod: Manifest, port: str) -> set[str]:
     return {url.partition(":")[0] for url in flags_of(pod)[f"--listen-{port}-urls"].split(",")}
 
 
-@cache
 def trusts(bundle: bytes, certificate: bytes) -> bool:
     return any(is_issued_by(certificate, one + _END) for one in bundle.split(_END)[:-1])
 
 
-@cache
 def _expires_s(pair: KeyPair) -> float:
     facts = facts_of(pair)
     return facts.expires_s if facts else 0.0
