@@ -31,6 +31,7 @@ from kvoperator.clients.kube import (
 from kvoperator.model import auth, names
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
+from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
 __all__ = ["ACTS", "Administrator", "recover", "spend_day"]
@@ -383,6 +384,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "replace a member in the wrong order": Administrator._replace_in_wrong_order,
     "change users": Administrator._change_users,
     "change a password": Administrator._change_secret,
+    "change TLS": lambda administrator: change_tls(administrator.world),
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
@@ -441,6 +443,8 @@ async def recover(administrator: Administrator) -> None:
     if administrator._cluster()["spec"].get("version") == CRASHING_VERSION:
         world.change_spec({"version": "2"})
     for passes in _PATIENCE:
+        if "the old and the new way" in world.condition("Ready").get("message", ""):
+            world.now_s += 180  # a change of TLS gives clients this long
         try:
             await world.settle(passes)
             break

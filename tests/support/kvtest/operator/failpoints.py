@@ -38,6 +38,7 @@ from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.copies import become_copy
+from kvtest.operator.tls import own_secrets
 from kvtest.operator.world import (
     CRASHING_VERSION,
     NAME,
@@ -61,6 +62,7 @@ __all__ = [
 
 MAX_PASSES: Final = 400
 SNAPSHOT: Final = "daily"
+_MANAGED_TLS: Final = {"tls": {"managed": True}}
 
 
 class Failure(StrEnum):
@@ -506,6 +508,18 @@ async def _sleep_and_wake(world: FailpointWorld) -> None:
     await world.until_settled()
 
 
+async def _change_tls(world: FailpointWorld) -> None:
+    """Skip the minutes that clients and kubelets get for each step."""
+    for count in range(MAX_PASSES):
+        await world.turn()
+        is_replacing = world.condition("CertificatesIssued").get("reason") == "ReplacingAuthority"
+        if count > 3 and world.is_settled() and not is_replacing:
+            return
+        if is_replacing or "the old and the new way" in world.condition("Ready").get("message", ""):
+            world.now_s += 60
+    raise InvariantError(f"TLS has not changed after {MAX_PASSES} passes: {world.describe()}")
+
+
 def _delete(world: FailpointWorld) -> None:
     live = world.kube.find(CLUSTERS, NAMESPACE, NAME)
     assert live is not None
@@ -612,6 +626,30 @@ OPERATIONS: Final = (
         replicas=3,
         may_be_away=3,
         run=_sleep_and_wake,
+    ),
+    Operation(name="turn TLS on", begin=_changed(_MANAGED_TLS), replicas=3, may_be_away=1, run=_change_tls),
+    Operation(
+        name="turn TLS off",
+        begin=_changed({"tls": None}),
+        replicas=3,
+        may_be_away=1,
+        run=_change_tls,
+        spec=_MANAGED_TLS,
+    ),
+    Operation(
+        name="replace the authorities",
+        begin=_changed({"tls": {"managed": True, "authorityGeneration": 1}}),
+        replicas=3,
+        run=_change_tls,
+        spec=_MANAGED_TLS,
+    ),
+    Operation(
+        name="move TLS to other Secrets",
+        begin=lambda world: world.change_spec({"tls": own_secrets(world, "own")}),
+        replicas=3,
+        may_be_away=1,
+        run=_change_tls,
+        spec=_MANAGED_TLS,
     ),
     Operation(name="StatefulSet deleted", begin=_lose_workload, replicas=3, may_be_away=3),
     Operation(
