@@ -116,7 +116,6 @@ EVENTS: Final = ResourceType("v1", "events", "Event", "type=Warning")
 DISRUPTION_BUDGETS: Final = ResourceType("policy/v1", "poddisruptionbudgets", "PodDisruptionBudget")
 NETWORK_POLICIES: Final = ResourceType("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy")
 JOBS: Final = ResourceType("batch/v1", "jobs", "Job")
-LIMIT_RANGES: Final = ResourceType("v1", "limitranges", "LimitRange")
 LEASES: Final = ResourceType("coordination.k8s.io/v1", "leases", "Lease")
 
 
