@@ -1,9 +1,11 @@
 """Hibernation at good and bad moments."""
 
+from base64 import b64decode
 from typing import Any
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, EVENTS, PODS
+from cryptography import x509
+from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, SECRETS
 from kvoperator.model import names
 from kvtest.operator.mistakes import annotate, identities, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import CRASHING_VERSION, NAMESPACE, World
@@ -111,3 +113,17 @@ async def test_the_only_copy_of_the_data_does_not_go_with_its_pod() -> None:
     await turns(world, 5)
     assert world.healthy_ids()
     assert "its data would be lost" in world.condition("Hibernated")["message"]
+
+
+async def test_certificates_are_renewed_during_sleep() -> None:
+    world = await settled(tls={"managed": True}, auth={"managed": True})
+    await sleep(world)
+    await turns(world, 1, seconds=200 * MONTH_S)
+    await turns(world, 20, seconds=60)
+    certificates = [
+        one["data"]["tls.crt"] for one in world.kube.all(SECRETS, NAMESPACE) if "tls.crt" in one["data"]
+    ]
+    assert certificates
+    for text in certificates:
+        assert x509.load_pem_x509_certificate(b64decode(text)).not_valid_after_utc.timestamp() > world.now_s
+    await wake(world)
