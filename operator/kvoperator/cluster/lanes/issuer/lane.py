@@ -10,7 +10,7 @@ from kvoperator.cluster.lanes.issuer.plan import Apply, Delete, Found, IssuerCon
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
-from kvoperator.errors import KubeNotFoundError, KubeRefusedError
+from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.manifests.issuer import API_VERSION
 from kvoperator.model import names, tls
 
@@ -27,10 +27,12 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
         return Proposal()
     try:
         found = await _read(tools.kube, observed.namespace, observed.name)
-    except KubeNotFoundError:
-        found = Found(is_installed=False)
     except KubeRefusedError as error:
         found = Found(refusal=str(error))
+    except KubeError as error:
+        if error.code != 404:
+            raise
+        found = Found(is_installed=False)
     return plan_issuer(context, found)
 
 
