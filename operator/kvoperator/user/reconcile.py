@@ -73,6 +73,9 @@ class UserReconciler:
             reason, message = UserReason.SPEC_INVALID, str(error)
         except BlockedError as error:
             reason, message = error.reason, str(error)
+            if reason is UserReason.CLUSTER_MISSING:
+                # Nothing is left to remove, so the KVUser can be deleted even after the operator has gone.
+                await self._set_finalizer(user, is_wanted=False)
         except KubeRefusedError as error:
             reason, message = UserReason.REFUSED, str(error)
         except MemberError as error:

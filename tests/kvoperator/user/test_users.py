@@ -260,3 +260,10 @@ async def test_deletion_ends_if_the_namespace_takes_other_things_first(world: Wo
     delete(world, USERS, "shop")
     await turns(world, 1 if gone == "cluster" else 3, seconds=31)
     assert world.kube.find(USERS, NAMESPACE, "shop") is None
+
+
+async def test_without_its_cluster_a_user_needs_no_operator_to_be_deleted(world: World) -> None:
+    world.kube.remove(CLUSTERS, the_cluster(world))
+    await turns(world, 1)
+    delete(world, USERS, "shop")
+    assert world.kube.find(USERS, NAMESPACE, "shop") is None
