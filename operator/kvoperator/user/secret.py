@@ -60,7 +60,7 @@ def is_own(secret: Manifest, user: Manifest) -> bool:
         return (owners[0]["kind"], owners[0]["name"]) == ("KVUser", user["metadata"]["name"])
     # `kubectl replace` drops all metadata except the uid.
     is_known = metadata["uid"] == (user.get("status") or {}).get("secretUID")
-    return is_known or (metadata.get("labels") or {}).get(LABEL_USER) == user["metadata"]["name"]
+    return bool(is_known or (metadata.get("labels") or {}).get(LABEL_USER) == user["metadata"]["name"])
 
 
 def user_secret(
