@@ -19,6 +19,7 @@ USERS: Final = ResourceType(API_VERSION, "kvusers", "KVUser")
 class UserReason(StrEnum):
     READY = "AllGood"
     ROTATING = "RotatingPassword"
+    PASSWORD_DRIFTED = "PasswordDrifted"
     PASSWORD_RESET = "PasswordDriftCorrected"
     SPEC_INVALID = "SpecInvalid"
     CLUSTER_MISSING = "ClusterMissing"
@@ -45,8 +46,8 @@ class BlockedError(Exception):
 
 async def write_status(
     tools: Tools, user: Manifest, reason: UserReason, message: str, fields: Manifest | None = None
-) -> None:
-    """Write the condition Ready and further fields if they have changed, with an Event for a new reason."""
+) -> Manifest:
+    """Write the condition Ready and further fields if they have changed. Return the KVUser as it is now."""
     metadata, before = user["metadata"], user.get("status") or {}
     generation, old = metadata.get("generation", 0), parse_conditions(before.get("conditions") or ())
     ready = condition(ConditionType.READY, reason in _READY, reason, message, generation=generation)
@@ -54,7 +55,7 @@ async def write_status(
     status = {"observedGeneration": generation, "conditions": [one.to_json() for one in conditions]}
     if patch := merge_patch(before, {**before, **status, **(fields or {})}):
         await tools.guard.confirm(is_harmless=True)
-        await tools.cache.patch(
+        user = await tools.cache.patch(
             USERS,
             metadata["namespace"],
             metadata["name"],
@@ -65,3 +66,4 @@ async def write_status(
         if all(one.reason != reason for one in old):
             event = Event(reason=reason.value, message=message, is_warning=reason not in _NORMAL)
             await tools.events.post(user, event)
+    return user

@@ -34,7 +34,6 @@ class Sync:
     cluster: UserCluster
     checked: object
     """Stands for the state in which the cluster last needed no change. It saves logins, which are costly."""
-    has_drifted: bool = False
 
     async def run(self) -> None:
         """Raises BlockedError, MemberError and KubeError."""
@@ -125,7 +124,13 @@ class Sync:
         is_refused = status.is_enabled and password is not None and found.user and not found.user.has_password
         # In another cluster, such as a restored one, no application relies on the old password.
         is_new = bool(is_refused) and was_created and digest != notes.applied
-        self.has_drifted = bool(is_refused) and was_created and not is_new
+        if is_refused and was_created and not is_new:
+            # Record it first: if the answer to the reset is lost, no later pass finds a drift.
+            message = f"somebody has changed the password of {identity.user} in the cluster; resetting it"
+            fields = {"lastPasswordReset": to_timestamp(now_s)}
+            self.user = await write_status(
+                self.tools, self.user, UserReason.PASSWORD_DRIFTED, message, fields
+            )
         until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
         keeps_old = is_new and not has_certificate and now_s < until_s
         changes = plan_accounts(self.spec, found, password, keeps_old_password=keeps_old)
@@ -154,8 +159,6 @@ class Sync:
             "clusterID": hex_id(status.cluster_id),
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
-        if self.has_drifted:
-            reset_at = fields["lastPasswordReset"] = to_timestamp(now_s)
         reason, message = UserReason.READY, f"Secret {spec.secret_name} has the credentials of {user}"
         if tls_problem:
             reason, message = UserReason.CERTIFICATE_MISSING, tls_problem

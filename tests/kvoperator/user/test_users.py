@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from kvoperator.clients.kube import CLUSTERS, SECRETS, SERVICES, SNAPSHOTS
+from kvoperator.errors import MemberError
 from kvoperator.model import auth
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
@@ -171,6 +172,19 @@ async def test_a_drifted_user_is_corrected_and_shown(world: World) -> None:
     await turns(world, 3)
     assert works(world, read_secret(world, "shop"))
     assert world.accounts.roles["shop"] == {"kvuser:shop"}
+    assert user_condition(world)["reason"] == "PasswordDriftCorrected"
+
+
+async def test_a_drift_is_shown_even_if_the_answer_to_the_reset_is_lost(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose_answer(verb: str, *, is_after: bool) -> None:
+        if verb == "member" and is_after:
+            raise MemberError("timed out")
+
+    world.accounts.change(auth.SetPassword("shop", "by hand"))
+    monkeypatch.setattr(world, "_maybe_fail", lose_answer)
+    await turns(world, 3)
     assert user_condition(world)["reason"] == "PasswordDriftCorrected"
 
 
