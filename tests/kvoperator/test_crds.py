@@ -338,10 +338,12 @@ def undescribed(schema: dict[str, Any], path: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("file", sorted((ROOT / "crds").glob("*.yaml")), ids=lambda file: file.stem)
 def test_every_field_is_described_and_kept_in_both_versions(file: Path) -> None:
-    new, old = yaml.safe_load(file.read_text())["spec"]["versions"]
+    new, *older = yaml.safe_load(file.read_text())["spec"]["versions"]
     fields = new["schema"]["openAPIV3Schema"]["properties"]
     assert [path for part in ("spec", "status") for path in undescribed(fields[part], part)] == []
-    assert new["schema"] == old["schema"], "converting between versions would drop fields"
+    assert all(new["schema"] == old["schema"] for old in older), (
+        "converting between versions would drop fields"
+    )
 
 
 def test_kubectl_delete_all_deletes_no_cluster() -> None:
