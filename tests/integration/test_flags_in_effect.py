@@ -12,7 +12,7 @@ import grpc
 import pytest
 from kvnode.pb import rpc_pb2
 from kvnode.server.errors import ExitCode
-from kvtest.commands import run_kvctl
+from kvtest.commands import call_kvctl
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
 
@@ -20,7 +20,7 @@ MakeCluster = Callable[..., ClusterProcesses]
 
 
 def members_of(member: MemberProcess) -> list[str]:
-    listed = json.loads(run_kvctl([member.client_url], "member", "list", "-w", "json").stdout)
+    listed = json.loads(call_kvctl([member.client_url], "member", "list", "-w", "json").stdout)
     return [each.get("name", "") for each in listed["members"]]
 
 
@@ -29,7 +29,7 @@ def members_of(member: MemberProcess) -> list[str]:
 
 def test_one_member_can_continue_alone_with_its_data(trio: ClusterProcesses) -> None:
     for number in range(20):
-        assert run_kvctl(trio.endpoints, "put", f"k{number}", str(number)).code == 0
+        assert call_kvctl(trio.endpoints, "put", f"k{number}", str(number)).code == 0
     survivor = trio[0]
     for member in trio:
         member.kill()
@@ -37,23 +37,23 @@ def test_one_member_can_continue_alone_with_its_data(trio: ClusterProcesses) -> 
     survivor.start()
     survivor.wait_serving()
     assert members_of(survivor) == [survivor.name]
-    assert run_kvctl(
+    assert call_kvctl(
         [survivor.client_url], "get", "k", "--prefix", "--count-only", "-w", "fields"
     ).text.count('"Count" : 20')
-    assert run_kvctl([survivor.client_url], "put", "alone", "yes").code == 0
+    assert call_kvctl([survivor.client_url], "put", "alone", "yes").code == 0
     # The flag may stay or be removed.
     survivor.restart()
     assert "--force-new-cluster has no effect" in survivor.log_text
     del survivor.flags["force-new-cluster"]
     survivor.restart()
-    assert run_kvctl([survivor.client_url], "get", "alone").text == "alone\nyes\n"
+    assert call_kvctl([survivor.client_url], "get", "alone").text == "alone\nyes\n"
     # The other members can't return under their old IDs.
     trio[1].start()
     assert trio[1].wait_exit() == ExitCode.REMOVED
 
 
 def test_only_the_named_member_can_continue_alone(trio: ClusterProcesses) -> None:
-    assert run_kvctl(trio.endpoints, "put", "k", "v").code == 0
+    assert call_kvctl(trio.endpoints, "put", "k", "v").code == 0
     for member in trio:
         member.kill()
         member.flags["force-new-cluster-member"] = trio[0].name
@@ -63,7 +63,7 @@ def test_only_the_named_member_can_continue_alone(trio: ClusterProcesses) -> Non
     trio[0].start()
     trio[0].wait_serving()
     assert members_of(trio[0]) == [trio[0].name]
-    assert run_kvctl([trio[0].client_url], "get", "k").text == "k\nv\n"
+    assert call_kvctl([trio[0].client_url], "get", "k").text == "k\nv\n"
 
 
 def test_an_outdated_request_to_continue_alone_removes_no_member(cluster: MakeCluster) -> None:
@@ -73,7 +73,7 @@ def test_an_outdated_request_to_continue_alone_removes_no_member(cluster: MakeCl
     def members_after_forcing(later_s: int) -> int:
         if len(members_of(member)) == 1:
             learner = ("m2", "--peer-urls=http://127.0.0.1:1", "--learner")
-            assert run_kvctl([member.client_url], "member", "add", *learner).code == 0
+            assert call_kvctl([member.client_url], "member", "add", *learner).code == 0
         member.kill()
         member.flags |= {"force-new-cluster": "true", "force-new-cluster-time": str(created_s + later_s)}
         member.start()
@@ -86,14 +86,14 @@ def test_an_outdated_request_to_continue_alone_removes_no_member(cluster: MakeCl
 def test_a_learner_can_continue_alone_too(cluster: MakeCluster) -> None:
     members = cluster(1, strict_reconfig_check="false")
     first, learner = members[0], members.new_member()
-    done = run_kvctl(
+    done = call_kvctl(
         [first.client_url], "member", "add", "m2", f"--peer-urls={learner.peer_url}", "--learner"
     )
     assert done.code == 0, done.error_text
-    assert run_kvctl([first.client_url], "put", "k", "v").code == 0
+    assert call_kvctl([first.client_url], "put", "k", "v").code == 0
     learner.start()
     wait_until(
-        lambda: run_kvctl([learner.client_url], "get", "k", "--consistency=s").text == "k\nv\n",
+        lambda: call_kvctl([learner.client_url], "get", "k", "--consistency=s").text == "k\nv\n",
         what="the learner has the key",
     )
     first.kill()
@@ -101,7 +101,7 @@ def test_a_learner_can_continue_alone_too(cluster: MakeCluster) -> None:
     learner.flags["force-new-cluster"] = "true"
     learner.start()
     learner.wait_serving()
-    assert run_kvctl([learner.client_url], "get", "k").text == "k\nv\n"
+    assert call_kvctl([learner.client_url], "get", "k").text == "k\nv\n"
     assert members_of(learner) == [learner.name]
 
 
@@ -114,11 +114,11 @@ def test_the_log_can_have_its_own_directory(cluster: MakeCluster, tmp_path: Path
     member.flags["wal-dir"] = str(wal_dir)
     member.start()
     member.wait_serving()
-    assert run_kvctl([member.client_url], "put", "k", "v").code == 0
+    assert call_kvctl([member.client_url], "put", "k", "v").code == 0
     assert list((wal_dir / "log").glob("*.wal"))
     assert not (member.data_dir / "log").exists()
     member.restart()
-    assert run_kvctl([member.client_url], "get", "k").text == "k\nv\n"
+    assert call_kvctl([member.client_url], "get", "k").text == "k\nv\n"
     member.kill()
     del member.flags["wal-dir"]
     member.start()
@@ -147,14 +147,14 @@ def test_a_member_defragments_at_its_start_if_that_frees_enough_space(cluster: M
     # Larger values would stay in the log, whose space is freed at once.
     for number in range(1000):
         assert put_value(member, b"k%d" % (number % 2), os.urandom(4000)) == number + 2
-    assert run_kvctl([member.client_url], "compaction", "1001", "--physical").code == 0
+    assert call_kvctl([member.client_url], "compaction", "1001", "--physical").code == 0
     # The records are deleted, but their space is not free yet.
     member.restart()
     assert defragmentations(member) == 0
     member.flags["bootstrap-defrag-threshold-megabytes"] = "1"
     member.restart()
     wait_until(lambda: defragmentations(member) == 1, what="it has defragmented")
-    assert run_kvctl([member.client_url], "get", "", "--prefix", "--keys-only").text.split() == ["k0", "k1"]
+    assert call_kvctl([member.client_url], "get", "", "--prefix", "--keys-only").text.split() == ["k0", "k1"]
 
 
 def put_value(member: MemberProcess, key: bytes, value: bytes) -> int:
@@ -185,7 +185,7 @@ def test_every_address_is_served(cluster: MakeCluster) -> None:
     member.start()
     member.wait_serving()
     for url in (member.client_url, *others):
-        assert run_kvctl([url], "put", "k", "v").code == 0
+        assert call_kvctl([url], "put", "k", "v").code == 0
     for url in metrics:
         with socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2])), timeout=60) as connection:
             connection.sendall(b"GET /health HTTP/1.0\r\n\r\n")
@@ -262,9 +262,11 @@ def test_members_create_their_own_certificates_and_keep_them(cluster: MakeCluste
         fixtures = member.data_dir / "fixtures"
         certificates[member] = (fixtures / "client" / "cert.pem").read_bytes()
         assert stat.S_IMODE((fixtures / "peer" / "key.pem").stat().st_mode) == 0o600
-        done = run_kvctl([member.client_url], f"--cacert={fixtures}/client/cert.pem", "put", member.name, "v")
+        done = call_kvctl(
+            [member.client_url], f"--cacert={fixtures}/client/cert.pem", "put", member.name, "v"
+        )
         assert done.code == 0, done.error_text
-        assert run_kvctl([member.client_url], "--command-timeout=1s", "get", "k").code != 0
+        assert call_kvctl([member.client_url], "--command-timeout=1s", "get", "k").code != 0
     trio[0].restart()
     assert (trio[0].data_dir / "fixtures" / "client" / "cert.pem").read_bytes() == certificates[trio[0]]
 
