@@ -76,6 +76,9 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     if _cannot_share_ports(spec, observed) and (client.serves_both or peer.serves_both):
         bound = "left as it was until spec.version is 0.2.0 or later: older members can't serve both ways"
         raise SpecError("spec.tls", None, bound)
+    if _may_run_first_version(observed) and (client.serves_both or peer.serves_both):
+        client, peer = clients[-1], peers[-1]
+        pending = "changing TLS: waiting for the upgrade"
     return Transport(
         client=client,
         peer=peer,
@@ -94,7 +97,17 @@ def _is_unborn(observed: Observed) -> bool:
 
 def _cannot_share_ports(spec: ClusterSpec, observed: Observed) -> bool:
     images = observed.status.images or observed.default_images
-    return version_of(node_image(spec.image, images.node)).removeprefix("v").startswith("0.1.")
+    return _is_first_version(node_image(spec.image, images.node))
+
+
+def _may_run_first_version(observed: Observed) -> bool:
+    """Until an upgrade is done, pods may get the old image, whatever the spec says."""
+    upgrade, workload = observed.status.upgrade, observed.workload
+    return _is_first_version(upgrade.old_image if upgrade else workload.image if workload else "")
+
+
+def _is_first_version(image: str) -> bool:
+    return version_of(image).removeprefix("v").startswith("0.1.")
 
 
 def _relevant(
