@@ -156,6 +156,22 @@ async def test_a_restored_status_does_not_bring_the_old_version_back() -> None:
     assert not [line for line in world.log if "statefulsets" in line or "delete" in line]
 
 
+async def test_tls_is_turned_on_only_after_an_upgrade_from_a_version_that_cannot_do_that() -> None:
+    world = await settled(1, version="0.1.0", upgrade={"snapshotTarget": TARGET})
+
+    def template() -> Any:
+        return world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]
+
+    before = template()
+    world.change_spec({"version": "0.2.0", "tls": {"managed": True}})
+    await turns(world, 12)
+    assert template() == before
+    end_snapshots(world, phase="Succeeded")
+    await turns(world, 40, seconds=60)
+    assert world.is_settled()
+    assert "--cert-file" in str(template())
+
+
 async def test_other_changes_go_on_after_a_rollback() -> None:
     world = await settled()
     world.change_spec({"version": CRASHING_VERSION})
