@@ -96,6 +96,18 @@ async def test_a_fault_is_named_and_holds_up_restarts(role, content, reason: str
     assert not pod_uids(world) & before
 
 
+async def test_no_member_restarts_with_the_expired_certificate_that_it_moves_away_from() -> None:
+    world = new_world()
+    put(world, "peer", files("peer", days=(-1, 1)))
+    await world.settle()
+    before, other = pod_uids(world), pki.authority("other", days=(-1, 999))
+    put(world, "new", files("peer", issuer=other, ca_crt=other.pem))
+    world.now_s += 2 * DAY_S
+    world.change_spec({"tls": {"client": {"secretName": "client"}, "peer": {"secretName": "new"}}})
+    await turns(world, 8)
+    assert (shown(world), pod_uids(world)) == (("False", "CertificateExpired"), before)
+
+
 async def test_a_fault_is_named_while_the_cluster_is_created() -> None:
     world = new_world(peer={"secretName": "peer", "hostName": "members.only"})
     await turns(world, 1)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import SECRETS
 from kvoperator.cluster.inspection.checks import Files, Use, check
+from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.errors import KubeRefusedError
 from kvoperator.model import names
 from kvoperator.model.inspection import CertificateReason, Finding, Inspection
@@ -21,6 +22,10 @@ async def inspect_certificates(
 ) -> Inspection | None:
     """None if neither clients nor peers use TLS."""
     uses = _uses(spec, observed)
+    # During a change of TLS, restarted members still show the former certificate for a step or two.
+    step = next_transport(replace(spec, has_new_defaults=observed.has_new_defaults), observed, now_s)
+    if (shown := step.peer.secret) is not None and all(use.secret != shown for use in uses):
+        uses.append(Use(secret=shown, trusted_by=shown, usages=()))
     if not uses:
         return None
     is_managed = spec.tls is None or spec.tls.managed is not None
