@@ -7,7 +7,7 @@ import pytest
 import yaml
 from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes, condition, eventually, run
+from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes, eventually, run
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.timeline import Timeline
 
@@ -121,7 +121,7 @@ def test_a_drifted_password_is_reset_and_shown(workload: Kubernetes):
     eventually(
         "root has its password again", lambda: "PasswordReset" in workload.kubectl("get", "events"), 60
     )
-    assert condition(workload.get("kvuser", "apiserver"), "Ready")["status"] == "True"
+    workload.kubectl("wait", "kvuser/apiserver", "--for=condition=Ready", "--timeout=50s")
     assert "etcd-client.key" in secret(workload, "etcd-client-tls")
 
 
