@@ -1,6 +1,7 @@
 """The serial lane's rules for a change of TLS. `transport` chooses the steps, and `rollout` takes them."""
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
+from kvoperator.cluster.plan.evidence import foreign_member_problem
 from kvoperator.cluster.plan.transport import present_transports
 from kvoperator.manifests.tls import schemes, transport_of
 from kvoperator.model.actions import UpdateMember
@@ -24,4 +25,6 @@ def change_scheme(context: Context) -> Decision | None:
 
 def wait_for_next_step(context: Context) -> Decision | None:
     pending = transport_of(context.spec, context.observed.name).pending
+    if pending and (problem := foreign_member_problem(context)):
+        pending = f"{pending}; {problem}"  # its peer URL may hold up the change
     return wait(pending, reason=Reason.ROLLING_OUT, operation=None) if pending else None
