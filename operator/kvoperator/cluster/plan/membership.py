@@ -311,7 +311,8 @@ def shrink(context: Context) -> Decision | None:
     if ordinal is None:
         operation = continue_operation(context, OperationType.SCALE_IN, extra[0], Step.REMOVE_MEMBER)
         return wait(
-            f"{context.pod_name(extra[0])} can't be removed: too few other voters are known to be healthy",
+            foreign_member_problem(context)
+            or f"{context.pod_name(extra[0])} can't be removed: too few other voters are known to be healthy",
             reason=Reason.SCALING_IN,
             operation=operation,
         )
