@@ -46,7 +46,9 @@ def own_secrets(world: World, stem: str) -> dict[str, Any]:
 def change_tls(world: World) -> str:
     """Turn TLS on or off, or choose other authorities."""
     managed = {"managed": True, "overlapSeconds": 5, "authorityGeneration": world.random.choice([0, 1])}
-    tls = world.random.choice([None, managed, managed, own_secrets(world, world.random.choice("ab"))])
+    # The operator can't give KVUsers a certificate of these authorities.
+    own = {**own_secrets(world, world.random.choice("ab")), "clientAuth": "None"}
+    tls = world.random.choice([None, managed, managed, own])
     world.change_spec({"tls": tls})
     return f"sets tls to {tls}"
 
