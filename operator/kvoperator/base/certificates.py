@@ -13,7 +13,17 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-__all__ = ["CLIENT", "SERVER", "Facts", "KeyPair", "facts_of", "is_issued_by", "issue", "make_authority"]
+__all__ = [
+    "CLIENT",
+    "SERVER",
+    "Facts",
+    "KeyPair",
+    "facts_of",
+    "is_issued_by",
+    "is_trusted_by",
+    "issue",
+    "make_authority",
+]
 
 SERVER: Final = ExtendedKeyUsageOID.SERVER_AUTH
 CLIENT: Final = ExtendedKeyUsageOID.CLIENT_AUTH
@@ -119,6 +129,12 @@ def is_issued_by(certificate: bytes, authority: bytes) -> bool:
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
         return False
     return True
+
+
+def is_trusted_by(certificate: bytes, bundle: bytes) -> bool:
+    """Whether one of the bundle's authorities has issued the certificate."""
+    end = b"-----END CERTIFICATE-----"
+    return any(is_issued_by(certificate, one + end) for one in bundle.split(end)[:-1])
 
 
 def _load(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:

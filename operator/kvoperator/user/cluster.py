@@ -12,8 +12,8 @@ from kvoperator.cluster.observe import observe_objects
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.manifests.credentials import content_of
-from kvoperator.manifests.tls import transport_of
-from kvoperator.model import names
+from kvoperator.manifests.tls import transport_of, wanted_transport
+from kvoperator.model import auth, names, tls
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
 from kvoperator.model.status import parse_previous_status
@@ -37,13 +37,22 @@ class UserCluster:
     def service_url(self) -> str:
         return names.service_url(self.name, self.namespace, has_tls=self.spec.has_tls)
 
+    def needs_secret(self, name: str) -> bool:
+        """Whether the cluster uses a Secret of this name, or will once TLS or authentication is managed."""
+        cluster, spec = self.name, self.spec
+        of_auth = (auth.root_secret_name, auth.login_secret_name)
+        of_tls = (tls.client_ca_secret, tls.peer_ca_secret, tls.server_secret, tls.peer_secret)
+        used = [spec.root_secret, spec.auth_secret, tls.operator_secret(cluster)]
+        used += (name_of(cluster) for name_of in (*of_auth, *of_tls))
+        for one in (transport_of(spec, cluster), wanted_transport(spec, cluster)):
+            used += (one.client.secret, one.client.operator_secret, one.peer.secret)
+        return name in used
+
     async def source(self, tools: Tools, name: str) -> dict[str, bytes]:
-        """The content of a Secret that a KVUser names. This must not reveal the credentials of root."""
+        """The content of a Secret that a KVUser names. This must not reveal the cluster's own credentials."""
         secret = await tools.kube.get(SECRETS, self.namespace, name)
         labels = (secret["metadata"].get("labels") or {}) if secret is not None else {}
-        side = transport_of(self.spec).client
-        used = (self.spec.root_secret, self.spec.auth_secret, side.secret, side.operator_secret)
-        if name in used or labels.get("app.kubernetes.io/managed-by") == names.FIELD_MANAGER:
+        if self.needs_secret(name) or labels.get("app.kubernetes.io/managed-by") == names.FIELD_MANAGER:
             message = f"Secret {name} belongs to a cluster or another KVUser, so the operator doesn't copy it"
             raise BlockedError(UserReason.SPEC_INVALID, message)
         return content_of(secret)

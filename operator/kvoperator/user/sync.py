@@ -38,6 +38,12 @@ class Sync:
     async def run(self) -> None:
         """Raises BlockedError, MemberError and KubeError."""
         tools, spec, cluster = self.tools, self.spec, self.cluster
+        if cluster.needs_secret(spec.secret_name):
+            message = (
+                f"KVCluster {cluster.name} needs the name of Secret {spec.secret_name}. Create the KVUser "
+                "with another spec.secret.name"
+            )
+            raise BlockedError(UserReason.SECRET_TAKEN, message)
         live = await tools.kube.get(SECRETS, cluster.namespace, spec.secret_name)
         if live is not None and not is_own(live, self.user):
             message = (

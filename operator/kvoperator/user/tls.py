@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by, issue
+from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by, is_trusted_by, issue
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import SECRETS
 from kvoperator.manifests.credentials import content_of
@@ -55,24 +55,30 @@ async def user_tls(
     content = content_of(await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name)))
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
     issuer, user, now_s = facts_of(authority), spec.identity.user, tools.clock()
+    pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
+    kept = {name: before[name] for name in ("certificate", "privateKey") if name in before}
+    facts, is_trusted = facts_of(pair), is_trusted_by(pair.certificate, values["authority"])
     if (
         issuer is None
         or now_s >= issuer.expires_s
         or authority.certificate.strip() not in values["authority"]
     ):
+        if spec.has_password and side.is_certificate_optional:
+            # The password is enough, and members refuse a client that shows a bad certificate.
+            is_valid = is_trusted and facts is not None and now_s < facts.renewal_s
+            return UserTls(values | kept if is_valid else values)
         problem = (
             f"KVCluster {cluster.name} requires client certificates, and the operator doesn't have their "
             f"authority. Set spec.certificateSecretRef to a certificate for {user}"
         )
-        kept = {name: before[name] for name in ("certificate", "privateKey") if name in before}
         return UserTls(values | kept, problem=problem)
-    pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
-    facts = facts_of(pair)
+    # The operator's own certificate moves to a new authority only when all members trust that.
+    may_wait = is_trusted and not is_issued_by(of_operator.get("tls.crt", b""), authority.certificate)
     if (
         facts is None
         or facts.common_name != user
-        or not is_issued_by(pair.certificate, authority.certificate)
+        or not (may_wait or is_issued_by(pair.certificate, authority.certificate))
         or facts.lifetime_s > lifetime_s + 1
         # No certificate outlives its authority, so renewing the last one would gain nothing.
         or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)

@@ -82,6 +82,8 @@ class Stored:
     """When the trusted authorities or the issuing one last changed."""
     is_current: bool = False
     """The group's present authority has issued the certificate."""
+    is_stray: bool = False
+    """Its own ca.crt trusts it, but the group's doesn't, as after an old Secret was restored."""
     generation: int = 0
     has_next: bool = False
     is_hurried: bool = False
@@ -203,7 +205,7 @@ def _leaf_step(
     context: Context, group: Group, leaf: Leaf, one: Stored | None, authority: Stored, *, is_trusted: bool
 ) -> Step | None:
     assert authority.facts is not None
-    if one is None or one.facts is None:
+    if one is None or one.facts is None or one.is_stray:
         return Step.ISSUE
     facts, now_s = one.facts, context.now_s
     if one.is_current:

@@ -65,6 +65,8 @@ def stored_in(secret: Manifest, authority: Manifest | None, observed: Observed) 
         bundle_since_s=from_timestamp(annotations.get(_SINCE)),
         is_current=not is_authority
         and certificates.is_issued_by(pair.certificate, _data(authority, "tls.crt")),
+        is_stray=certificates.is_trusted_by(pair.certificate, bundle)
+        and not certificates.is_trusted_by(pair.certificate, _bundle(authority)),
         generation=int(generation) if generation.isdecimal() else 0,
         has_next=bool(following.key) and certificates.facts_of(following) is not None,
         is_hurried=annotations.get(_HURRIED) == "true",
