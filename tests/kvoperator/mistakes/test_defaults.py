@@ -184,3 +184,19 @@ async def test_the_policy_lets_in_the_clients_of_a_load_balancer() -> None:
     peers, clients = get(world, NETWORK_POLICIES, names.headless_name(NAME))["spec"]["ingress"]
     assert {"ipBlock": {"cidr": "10.1.0.0/16"}} in clients["from"]
     assert len(peers["from"]) == 1
+
+
+async def test_the_small_volume_of_a_former_member_never_lowers_the_quota() -> None:
+    world = World(0, replicas=3, spec={"storage": {"size": "1Gi", "retention": {"whenScaled": "Retain"}}})
+    await world.settle()
+    world.change_spec({"replicas": 1})
+    await world.settle()
+    world.change_spec({"storage": {"size": "6Gi", "retention": {"whenScaled": "Retain"}}})
+    await turns(world, 30)
+    # A volume finishes growing only while a pod mounts it.
+    left = get(world, CLAIMS, f"data-{NAME}-1")
+    world.kube.update(CLAIMS, left, lambda one: one["status"].update(capacity={"storage": "1Gi"}))
+    world.change_spec({"replicas": 3})
+    for _ in range(12):
+        await world.operator_pass()
+        assert quota(world) == 2 * GIB

@@ -18,9 +18,11 @@ _LARGEST_QUOTA_BYTES: Final = 8 * 2**30
 def with_defaults(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     if not observed.has_new_defaults:
         return spec
-    # The quota rises only when all volumes have grown.
-    # Volumes that former members have left don't count.
-    used = (claim for claim in observed.claims if claim.ordinal < spec.replicas)
+    # The quota rises only when all volumes have grown. Volumes that former members have left don't count,
+    # not even while they keep the cluster from scaling out.
+    running = [pod.ordinal + 1 for pod in observed.pods]
+    count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
+    used = (claim for claim in observed.claims if claim.ordinal < min(count, spec.replicas))
     sizes = (size for claim in used for size in (claim.capacity_bytes, claim.requested_bytes) if size)
     size_bytes = min(sizes, default=spec.storage_bytes)
     quota_bytes = None if spec.config.quota_bytes else min(size_bytes // _VOLUME_PARTS, _LARGEST_QUOTA_BYTES)
