@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from kvtest import pki
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import CommandFailedError, Kubernetes, eventually
+from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.tls_writer import POD, start_tls_writer
 
@@ -19,18 +19,19 @@ pytestmark = pytest.mark.nightly
 
 ROLES = ("peer", "server", "operator")
 RENEWALS = 3
-#: Succeeds only if the peer port answers the handshake, and then doesn't send an alert or hang up.
+#: Introduces itself at a peer port with a certificate, and prints the answer.
 KNOCK = """
 import socket, ssl, sys
+from kvnode.transport.frames import FrameType, frame
+from kvnode.transport.handshake import Hello, Purpose
 context = ssl.create_default_context(cafile="/etc/kvcluster/peer-tls/ca.crt")
 context.load_cert_chain(f"{sys.argv[2]}/tls.crt", f"{sys.argv[2]}/tls.key")
+hello = Hello(purpose=Purpose.JOIN, cluster_id=0, from_id=0, to_id=0, peer_urls=())
 plain = socket.create_connection((sys.argv[1], 2380), 30)
 with context.wrap_socket(plain, server_hostname=sys.argv[1]) as peer:
-    peer.settimeout(3)
-    try:
-        sys.exit(not peer.recv(1))
-    except TimeoutError:
-        pass
+    peer.sendall(frame(FrameType.HELLO, hello.encode()))
+    answer = peer.recv(4096)
+print("welcome" if answer[8] == FrameType.WELCOME else answer)
 """
 
 
@@ -94,9 +95,14 @@ def test_the_cluster_starts_once_the_issuer_exists(cluster: Cluster, cert_manage
 
 def test_a_clients_certificate_from_the_same_issuer_does_not_open_the_peer_port(cluster: Cluster):
     host = cluster.member_endpoint("issued-1").partition(":")[0]
-    cluster.kubernetes.execute("issued-0", "python", "-c", KNOCK, host, "/etc/kvcluster/peer-tls")
-    with pytest.raises(CommandFailedError):
-        cluster.kubernetes.execute("issued-0", "python", "-c", KNOCK, host, "/etc/kvcluster/client-tls")
+
+    def answer_to(side: str) -> str:
+        return cluster.kubernetes.execute(
+            "issued-0", "python", "-c", KNOCK, host, f"/etc/kvcluster/{side}-tls"
+        )
+
+    assert answer_to("peer").strip() == "welcome"
+    assert "none of its host names is allowed" in answer_to("client")
 
 
 def test_certificates_are_renewed_without_a_restart(
