@@ -86,6 +86,8 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
         with pytest.raises(CommandFailedError, match="permission denied"):
             workload.execute(name, program, "put", "/other", "1")
     assert shell(workload, guide("sh")[2]).strip() == "40"
+    assert "members answer" in workload.execute("store-0", "kvctl", "status")
+    assert workload.execute("store-0", "kvctl", "put", "/other", "1").strip() == "OK"
 
 
 def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timeline):
@@ -132,6 +134,7 @@ def test_deletion_takes_the_secret_along(workload: Kubernetes):
     workload.kubectl("delete", "kvcluster", "store", "--wait=false")
 
 
+@pytest.mark.nightly
 def test_the_same_without_tls_and_authentication(workload: Kubernetes, environment, timeline: Timeline):
     """For comparison of the times."""
     plain = Cluster(kubernetes=workload, name="plain")
