@@ -179,7 +179,11 @@ def _writes(context: Context, group: Group, stored: Mapping[str, Stored]) -> Ite
         yield Write(step=step, group=group, version=authority.version if authority else None)
         return
     leaves = [stored[leaf.secret] for leaf in group.leaves if leaf.secret in stored]
-    is_trusted = all(
+    # During a move to other Secrets, pods trust a fixed list, which may lack the next authority.
+    is_moving = any(
+        one.client.authorities or one.peer.authorities for one in present_transports(context.observed)
+    )
+    is_trusted = not is_moving and all(
         one.bundle == authority.bundle and _has_arrived(context, one.bundle_since_s) for one in leaves
     )
     has_work = False
