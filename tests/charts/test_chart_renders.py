@@ -58,7 +58,7 @@ def test_an_operator_for_some_namespaces_has_no_cluster_wide_permissions():
 
 
 @pytest.mark.parametrize("settings", [(), ('watchNamespaces=["one"]',)], ids=["cluster", "namespaced"])
-def test_permissions_have_no_wildcards_and_secrets_are_read_only(settings):
+def test_permissions_have_no_wildcards_and_secrets_cannot_be_listed(settings):
     documents = render(*settings)
     rules = [
         rule
@@ -69,7 +69,7 @@ def test_permissions_have_no_wildcards_and_secrets_are_read_only(settings):
     words = {word for rule in rules for field in ("apiGroups", "resources", "verbs") for word in rule[field]}
     assert "*" not in words
     secret_verbs = {verb for rule in rules if "secrets" in rule["resources"] for verb in rule["verbs"]}
-    assert secret_verbs <= {"get"}
+    assert secret_verbs == {"get", "create", "update", "patch", "delete"}
 
 
 def test_the_permissions_in_a_namespace_are_the_same_in_both_modes():
@@ -106,8 +106,8 @@ def test_crds_survive_an_uninstall_by_default():
         crds = of_kind(render(*settings), "CustomResourceDefinition")
         return [crd["metadata"]["annotations"].get("helm.sh/resource-policy") for crd in crds]
 
-    assert policies() == ["keep", "keep"]
-    assert policies("crds.keep=false") == [None, None]
+    assert policies() == ["keep"] * 3
+    assert policies("crds.keep=false") == [None] * 3
     assert policies("crds.install=false") == []
 
 

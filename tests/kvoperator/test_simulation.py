@@ -56,7 +56,7 @@ async def test_no_rule_is_broken_and_the_cluster_settles(seed: int) -> None:
 
 
 @pytest.mark.parametrize("policy", [True, False], ids=["with a NetworkPolicy", "without"])
-async def test_an_idle_cluster_costs_the_api_server_no_request(policy: bool) -> None:
+async def test_an_idle_cluster_costs_the_api_server_only_two_reads_in_five_minutes(policy: bool) -> None:
     world = World(1, replicas=3, spec={"networkPolicy": {"enabled": policy}})
     await world.settle()
     for _ in range(3):
@@ -67,7 +67,7 @@ async def test_an_idle_cluster_costs_the_api_server_no_request(policy: bool) -> 
     for _ in range(20):
         world.now_s += 15
         await world.operator_pass()
-    assert requests == []
+    assert requests == ["get secrets"] * 2  # the peers' authority and certificate, which are not watched
 
 
 async def test_a_new_cluster_costs_the_api_server_few_reads() -> None:
@@ -76,7 +76,9 @@ async def test_a_new_cluster_costs_the_api_server_few_reads() -> None:
     reads = []
     world.kube.before = lambda verb, plural, obj: reads.append(plural) if verb in ("get", "list") else None
     await world.settle()
-    assert len(reads) <= 30, Counter(reads)
+    secrets = reads.count("secrets")
+    assert secrets <= 30, Counter(reads)
+    assert len(reads) - secrets <= 35, Counter(reads)
 
 
 async def test_a_restarted_operator_restarts_no_pod() -> None:

@@ -124,7 +124,7 @@ def _of_members(context: Context) -> Iterator[_Found]:
         )
     for pod in observed.pods:
         if pod.is_node_lost:
-            yield _Found(Cause.NODE_LOST, f"the node of {pod.name} doesn't report")
+            yield _Found(Cause.NODE_LOST, f"{pod.name}: its node doesn't report")
         elif not (pod.is_running or pod.is_terminating) and (cause := _of_pod(pod, context.now_s)):
             yield _Found(cause, f"{pod.name}: {pod.message}")
     if _false_for_s(context, ConditionType.READY) >= _PATIENCE_S and _NO_SECRET.search(

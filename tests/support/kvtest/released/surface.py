@@ -68,7 +68,7 @@ def _client() -> Iterator[str]:
         module = pkgutil.resolve_name(path)
         for name in module.__all__:
             yield from _with_members(f"{path}.{name}", getattr(module, name))
-    if "either" in found:  # it is the asynchronous client too
+    if hasattr(kvclient.Client, "__aenter__"):  # it is the asynchronous client too
         yield from _with_members("kvclient.Client", pkgutil.resolve_name("kvclient.aio.Client"))
 
 
