@@ -281,6 +281,8 @@ async def test_a_wrong_choice_names_the_right_ones(client: aio.Client) -> None:
 
 def test_every_error_of_the_library_is_exported() -> None:
     for found in pkgutil.iter_modules(kvclient.__path__):
+        if found.name in ("backup", "stores"):  # parts of kvctl, which the client's own wheel lacks
+            continue
         module = import_module(f"kvclient.{found.name}")
         for name in getattr(module, "__all__", ()):
             if name.endswith("Error"):

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from kvoperator.model.reading import Reader
+from kvoperator.model.reading import Reader, SpecError
 
 __all__ = [
     "AUTH_CONDITION",
@@ -54,7 +54,9 @@ def read_root_secret(auth: Reader, cluster: str) -> str | None:
     """The Secret with root's password, if the operator manages authentication."""
     if not auth.boolean("managed", False):
         return None
-    return auth.text("secretName") or root_secret_name(cluster)
+    if (name := auth.text("secretName")) == login_secret_name(cluster):
+        raise SpecError(auth.path("secretName"), name, "another name, because the operator uses this one")
+    return name or root_secret_name(cluster)
 
 
 def read_login_secret(auth: Reader, cluster: str) -> str | None:
