@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from kvoperator.model.tls import IssuerRef
 from kvtest import pki
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
@@ -18,6 +19,7 @@ from kvtest.e2e.tls_writer import POD, start_tls_writer
 pytestmark = pytest.mark.nightly
 
 ROLES = ("peer", "server", "operator")
+SUFFIX = IssuerRef(name="company").suffix
 RENEWALS = 3
 #: Introduces itself at a peer port with a certificate, and prints the answer.
 KNOCK = """
@@ -68,7 +70,7 @@ def wait_for_reason(cluster: Cluster, reason: str) -> None:
 
 
 def stored(cluster: Cluster, role: str) -> str:
-    secret = cluster.kubernetes.get("secret", f"{cluster.name}-{role}-tls")
+    secret = cluster.kubernetes.get("secret", f"{cluster.name}-{role}-tls{SUFFIX}")
     return base64.b64decode(secret["data"]["tls.crt"]).decode()
 
 
@@ -109,7 +111,9 @@ def test_certificates_are_renewed_without_a_restart(
     cluster: Cluster, cert_manager: None, environment, timeline: Timeline
 ):
     kubernetes, pods = cluster.kubernetes, cluster.pod_uids()
-    writer = start_tls_writer(cluster, image=environment.node_image, node=environment.safe_node)
+    writer = start_tls_writer(
+        cluster, image=environment.node_image, node=environment.safe_node, suffix=SUFFIX
+    )
     writer.use_tls()
     writer.restart_pause()
     before = writer.progress()
@@ -135,7 +139,7 @@ def renew(cluster: Cluster, *, is_forced: bool) -> None:
     issuing = {"type": "Issuing", "status": "True", "reason": "ManuallyTriggered"}
     patch = json.dumps([{"op": "add", "path": "/status/conditions/-", "value": issuing}])
     for role in ROLES if is_forced else ():
-        name = f"{cluster.name}-{role}-tls"
+        name = f"{cluster.name}-{role}-tls{SUFFIX}"
         kubernetes.kubectl("patch", "certificate", name, "--subresource=status", "--type=json", "-p", patch)
     eventually("all are renewed", lambda: all(stored(cluster, role) != old[role] for role in ROLES), 240)
     pods = list(cluster.pods())

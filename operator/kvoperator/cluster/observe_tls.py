@@ -6,6 +6,7 @@ from kvoperator.clients.kube import SECRETS, KubeReader
 from kvoperator.cluster.plan.transport import present_transports
 from kvoperator.errors import KubeRefusedError
 from kvoperator.manifests.tls import wanted_transport
+from kvoperator.model import names
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.transport import ObservedTls
@@ -20,15 +21,18 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
         for one in transports
         for name in (one.client.secret, one.client.operator_secret, one.peer.secret)
     }
-    authorities, missing = {}, set()
+    authorities, missing, managed = {}, set(), set()
+    labels = names.common_labels(observed.name, "certificate")
     for name in sorted(filter(None, used)):
         try:
             secret = await kube.get(SECRETS, observed.namespace, name)
         except KubeRefusedError:
             continue  # the operator may lack the right to read the members' Secrets
+        if secret is not None and labels.items() <= (secret["metadata"].get("labels") or {}).items():
+            managed.add(name)
         data = (secret or {}).get("data") or {}
         if all(data.get(key) for key in ("tls.crt", "tls.key", "ca.crt")):
             authorities[name] = base64.b64decode(data["ca.crt"]).decode("ascii", "ignore").replace("\r", "")
         else:
             missing.add(name)
-    return ObservedTls(authorities=authorities, missing=frozenset(missing))
+    return ObservedTls(authorities=authorities, missing=frozenset(missing), managed=frozenset(managed))

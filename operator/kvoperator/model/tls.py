@@ -1,5 +1,7 @@
 """`spec.tls`, and the names of the Secrets of managed TLS."""
 
+import hashlib
+import re
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,8 +12,10 @@ __all__ = [
     "ManagedTls",
     "TlsSpec",
     "client_ca_secret",
+    "is_managed_secret",
     "operator_secret",
     "peer_ca_secret",
+    "peer_host_name",
     "peer_secret",
     "read_tls",
     "server_secret",
@@ -32,6 +36,11 @@ class IssuerRef:
     name: str
     kind: str = "Issuer"
     group: str = "cert-manager.io"
+
+    @property
+    def suffix(self) -> str:
+        """Ends the names of its Secrets. With Secrets of its own, members can move to it in steps."""
+        return "-" + hashlib.sha256(f"{self.group}/{self.kind}/{self.name}".encode()).hexdigest()[:8]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +90,17 @@ def operator_secret(cluster: str) -> str:
     return f"{cluster}-operator-tls"
 
 
+def is_managed_secret(name: str, cluster: str) -> bool:
+    """Whether the operator or some issuer keeps a certificate of the cluster under this name."""
+    stem = re.sub(r"-[0-9a-f]{8}$", "", name)
+    return stem in (server_secret(cluster), peer_secret(cluster), operator_secret(cluster))
+
+
+def peer_host_name(cluster: str) -> str:
+    """All managed certificates of peers have this name, and no others."""
+    return f"peer.{cluster}.kvcluster.internal"
+
+
 def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
     """Read the section. None if it asks for no TLS, as ``managed: false`` does."""
     client, peer, operator = (reader.section(name) for name in ("client", "peer", "operator"))
@@ -99,11 +119,12 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
         for_clients, for_peers = client.required_text("secretName"), peer.required_text("secretName")
         for_operator = operator.text("secretName") or for_clients
     else:
-        for_clients, for_peers = server_secret(cluster), peer_secret(cluster)
-        for_operator = operator_secret(cluster)
+        suffix = managed.issuer.suffix if managed.issuer is not None else ""
+        for_clients, for_peers = server_secret(cluster) + suffix, peer_secret(cluster) + suffix
+        for_operator = operator_secret(cluster) + suffix
         if managed.issuer is not None:
             # One issuer signs for clients and peers, so only this name keeps clients out of the peer port.
-            host_name = f"peer.{cluster}.kvcluster.internal"
+            host_name = peer_host_name(cluster)
     return TlsSpec(
         client_secret=for_clients,
         peer_secret=for_peers,

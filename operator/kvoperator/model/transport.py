@@ -47,3 +47,5 @@ class ObservedTls:
     """The ca.crt of each Secret that the members use or are to use, if the operator may read it."""
     missing: frozenset[str] = frozenset()
     """Those of the Secrets that don't exist or lack a key."""
+    managed: frozenset[str] = frozenset()
+    """Those that the operator or its Certificates fill. A user's Secret can have the same name."""

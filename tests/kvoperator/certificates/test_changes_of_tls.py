@@ -2,8 +2,9 @@
 
 import pytest
 from kvoperator.clients.kube import PODS, STATEFUL_SETS
+from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
 from kvtest.operator.mistakes import identities, pod_uids, turns
-from kvtest.operator.tls import TlsWorld, change_tls, own_secrets, served
+from kvtest.operator.tls import TlsWorld, change_tls, flags_of, own_secrets, served
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 MANAGED = {"managed": True, "overlapSeconds": 5}
@@ -49,6 +50,61 @@ async def test_an_old_cluster_gets_tls_moves_it_and_loses_it(old: None, replicas
         await finish(world)
         assert serving(world, "client") == serving(world, "peer") == {scheme}
     assert identities(world) == members
+
+
+def issued_by(name: str) -> dict[str, object]:
+    return {"issuerRef": {"name": name}, "overlapSeconds": 5}
+
+
+def issued_secrets(world: World) -> set[str]:
+    return {one["spec"]["secretName"] for one in world.kube.all(CERTIFICATES, NAMESPACE)}
+
+
+async def test_a_cluster_moves_to_an_issuer_to_another_and_back() -> None:
+    world = await started(tls=MANAGED)
+    members, check = identities(world), world.check
+
+    def check_issuers() -> None:
+        check()
+        for pod in world.kube.all(PODS, NAMESPACE):
+            used = {one["secret"]["secretName"] for one in pod["spec"]["volumes"] if "secret" in one}
+            issued = {name for name in used if "-tls-" in name}
+            assert issued <= issued_secrets(world), "nothing renews a certificate that is in use"
+            if issued or "kvcluster.dev/peer-authorities" in pod["metadata"]["annotations"]:
+                assert "--peer-cert-allowed-hostname" in flags_of(pod), "clients can act as peers"
+
+    world.check = check_issuers
+    for tls, issuers in ((issued_by("a"), ["a"] * 3), (issued_by("b"), ["b"] * 3), (MANAGED, [])):
+        pods = pod_uids(world)
+        world.change_spec({"tls": tls})
+        await finish(world)
+        await turns(world, 4)
+        assert pod_uids(world) != pods
+        assert [
+            one["spec"]["issuerRef"]["name"] for one in world.kube.all(CERTIFICATES, NAMESPACE)
+        ] == issuers
+    assert (identities(world), world.condition("IssuerReady")) == (members, {})
+
+
+async def test_peers_accept_each_others_names_between_an_issuer_and_own_secrets() -> None:
+    world = await started(tls=MANAGED)
+    for tls in (own_secrets(world, "own"), issued_by("a"), own_secrets(world, "own")):
+        world.change_spec({"tls": tls})
+        await finish(world)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", range(4))
+async def test_users_may_choose_another_issuer_at_any_step(seed: int) -> None:
+    world = TlsWorld(seed)
+    await world.settle()
+    world.fault_rate = 0.01
+    for _ in range(6):
+        choices = [None, MANAGED, issued_by("a"), issued_by("b"), own_secrets(world, "own")]
+        world.change_spec({"tls": world.random.choice(choices)})
+        await turns(world, world.random.randrange(25), seconds=8)
+    world.fault_rate = 0
+    await finish(world)
 
 
 async def test_clients_are_served_both_ways_for_the_overlap_and_as_long_as_the_user_wants() -> None:

@@ -7,11 +7,15 @@ from kvoperator.clients.login import log_in
 from kvoperator.cluster.lanes.issuer import lane
 from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
 from kvoperator.model.spec import parse_cluster_spec
+from kvoperator.model.tls import IssuerRef
 from kvtest.operator.apiserver import ApiServer
 from kvtest.operator.mistakes import pod_uids, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 TLS = {"issuerRef": {"name": "company"}}
+PEER, SERVER, OPERATOR = (
+    f"demo-{role}-tls{IssuerRef(name='company').suffix}" for role in ("peer", "server", "operator")
+)
 REQUESTS = ResourceType(CERTIFICATES.api_version, "certificaterequests", "CertificateRequest")
 
 
@@ -32,9 +36,9 @@ async def test_only_the_certificate_of_peers_opens_the_peer_port() -> None:
     described = {
         name: {"subjectAltName": [("DNS", n) for n in one.get("dnsNames", ())]} for name, one in specs.items()
     }
-    assert [name for name in specs if is_for(described[name], host)] == ["demo-peer-tls"]
+    assert [name for name in specs if is_for(described[name], host)] == [PEER]
     common_names = {name: one.get("commonName") for name, one in specs.items()}
-    assert common_names == {"demo-peer-tls": None, "demo-server-tls": None, "demo-operator-tls": "root"}
+    assert common_names == {PEER: None, SERVER: None, OPERATOR: "root"}
     assert {(one["duration"], one["renewBefore"]) for one in specs.values()} == {("2160h0m0s", "720h0m0s")}
     assert not list(world.kube.all(SECRETS, NAMESPACE))
 
@@ -84,9 +88,9 @@ async def test_the_status_says_why_nothing_is_issued(answer: dict[str, str] | No
 
 async def test_somebody_elses_secret_is_not_overwritten() -> None:
     world = World(4, replicas=1, spec={"tls": TLS})
-    metadata = {"name": "demo-server-tls", "namespace": NAMESPACE}
+    metadata = {"name": SERVER, "namespace": NAMESPACE}
     world.kube.put(SECRETS, {"apiVersion": "v1", "kind": "Secret", "metadata": metadata})
-    assert "needs the name of Secret demo-server-tls" in (await shown(world))[1]
+    assert f"needs the name of Secret {SERVER}" in (await shown(world))[1]
     assert not certificates(world)
 
 

@@ -18,7 +18,7 @@ from kvoperator.manifests.tls import wanted_transport
 from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec, SpecError
-from kvoperator.model.tls import DEFAULT_OVERLAP_S
+from kvoperator.model.tls import DEFAULT_OVERLAP_S, peer_host_name
 from kvoperator.model.transport import ObservedTls, Side, Transport
 
 __all__ = ["next_transport", "present_transports"]
@@ -62,6 +62,8 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     have_moved = bool(urls) and all(url.startswith("https") == wanted.has_peer_tls for url in urls)
     client = _step(wanted.client, clients, observed.tls, keeps_both=False)
     peer = _step(wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not have_moved)
+    if peer.authorities and wanted.peer.serves_tls:
+        peer = replace(peer, host_name=_shared_host_name(wanted.peer, peers, observed))
     pending = "changing TLS: waiting for the members"
     overlap_s = spec.tls.overlap_s if spec.tls is not None else DEFAULT_OVERLAP_S
     if _is_overlapping(clients, client) and not _has_lasted(observed, now_s - overlap_s):
@@ -141,6 +143,22 @@ def _step(wanted: Side, present: Sequence[Side], tls: ObservedTls, *, keeps_both
     both = "".join(f"{one}\n" for one in sorted(new.union(*map(own, others))))
     distrusting = [one for one in others if not new <= trusted(one)]
     return replace(distrusting[-1] if distrusting else wanted, serves_plain=serves_plain, authorities=both)
+
+
+def _shared_host_name(wanted: Side, present: Sequence[Side], observed: Observed) -> str | None:
+    """The names to accept while peers show old and new certificates. None if one of them may have none."""
+    sides = [wanted, *(one for one in present if one.serves_tls and one.secret != wanted.secret)]
+    if not any(one.host_name for one in sides):
+        return None
+    found: set[str] = set()
+    for one in sides:
+        if one.secret in observed.tls.managed:
+            found.add(peer_host_name(observed.name))
+        elif one.host_name:
+            found.update(one.host_name.split(","))
+        else:
+            return None
+    return ",".join(sorted(found))
 
 
 def _is_overlapping(present: Sequence[Side], step: Side) -> bool:

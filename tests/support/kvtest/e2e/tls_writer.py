@@ -32,7 +32,8 @@ class TlsWriter(Writer):
         return json.loads(self.kubernetes.execute(POD, "python", "-c", FETCH, url, timeout_s=180))
 
 
-def start_tls_writer(cluster: Cluster, *, image: str, node: str | None) -> TlsWriter:
+def start_tls_writer(cluster: Cluster, *, image: str, node: str | None, suffix: str = "") -> TlsWriter:
+    """``suffix`` ends the names of the Secrets of a cluster with an issuer."""
     files = (PROGRAM, PROGRAM.with_name("tls_writer_program.py"))
     data = {one.name: one.read_text() for one in files}
     program = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POD}, "data": data}
@@ -42,7 +43,7 @@ def start_tls_writer(cluster: Cluster, *, image: str, node: str | None) -> TlsWr
     pod["spec"]["volumes"] = [
         {"name": "program", "configMap": {"name": POD}},
         {"name": "state", "emptyDir": {}},
-        {"name": "tls", "secret": {"secretName": f"{cluster.name}-operator-tls", "optional": True}},
+        {"name": "tls", "secret": {"secretName": f"{cluster.name}-operator-tls{suffix}", "optional": True}},
     ]
     container = pod["spec"]["containers"][0]
     container["env"] = [{"name": "ENDPOINT", "value": cluster.endpoint}]

@@ -38,7 +38,7 @@ from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.copies import become_copy
-from kvtest.operator.tls import own_secrets
+from kvtest.operator.tls import own_secrets, run_cert_manager
 from kvtest.operator.world import (
     CRASHING_VERSION,
     NAME,
@@ -511,6 +511,7 @@ async def _sleep_and_wake(world: FailpointWorld) -> None:
 async def _change_tls(world: FailpointWorld) -> None:
     """Skip the minutes that clients and kubelets get for each step."""
     for count in range(MAX_PASSES):
+        run_cert_manager(world)
         await world.turn()
         is_replacing = world.condition("CertificatesIssued").get("reason") == "ReplacingAuthority"
         if count > 3 and world.is_settled() and not is_replacing:
@@ -646,6 +647,14 @@ OPERATIONS: Final = (
     Operation(
         name="move TLS to other Secrets",
         begin=lambda world: world.change_spec({"tls": own_secrets(world, "own")}),
+        replicas=3,
+        may_be_away=1,
+        run=_change_tls,
+        spec=_MANAGED_TLS,
+    ),
+    Operation(
+        name="move TLS to an issuer of cert-manager",
+        begin=_changed({"tls": {"issuerRef": {"name": "company"}, "overlapSeconds": 5}}),
         replicas=3,
         may_be_away=1,
         run=_change_tls,

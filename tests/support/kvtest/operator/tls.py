@@ -14,6 +14,7 @@ from kvoperator.base.certificates import (
     make_authority,
 )
 from kvoperator.clients.kube import PODS, SECRETS, Manifest
+from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
 from kvtest.operator.world import NAMESPACE, InvariantError, World
 
 KUBELET_S = 100
@@ -41,6 +42,32 @@ def own_secrets(world: World, stem: str) -> dict[str, Any]:
         world.kube.put(SECRETS, {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
     sides = {port: {"secretName": f"{stem}-{port}"} for port in ("client", "peer")}
     return {**sides, "overlapSeconds": 5}
+
+
+def run_cert_manager(world: World) -> None:
+    """Fill the Secret of each new Certificate. Every issuer has an authority of its own."""
+    times = {"now_s": world.now_s, "lifetime_s": 10**8}
+
+    def store(name: str, pair: KeyPair, authority: KeyPair, labels: dict[str, str]) -> None:
+        files = {"ca.crt": authority.certificate, "tls.crt": pair.certificate, "tls.key": pair.key}
+        data = {key: base64.b64encode(value).decode() for key, value in files.items()}
+        metadata = {"name": name, "namespace": NAMESPACE, "labels": labels}
+        if not content(world, name):
+            world.kube.put(
+                SECRETS, {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
+            )
+
+    for certificate in [one for one in world.kube.all(CERTIFICATES, NAMESPACE) if not one.get("status")]:
+        spec = certificate["spec"]
+        issuer = spec["issuerRef"]["name"]
+        fresh = make_authority(issuer, **times)
+        store(issuer, fresh, fresh, {})
+        authority = KeyPair(content(world, issuer)["tls.crt"], content(world, issuer)["tls.key"])
+        names = (*spec.get("dnsNames", ()), *spec.get("ipAddresses", ()))
+        pair = issue(authority, spec.get("commonName", ""), names=names, usages=(SERVER, CLIENT), **times)
+        store(spec["secretName"], pair, authority, spec["secretTemplate"]["labels"])
+        ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+        world.kube.update(CERTIFICATES, certificate, lambda one, ready=ready: one.update(status=ready))
 
 
 def change_tls(world: World) -> str:
@@ -77,6 +104,10 @@ class TlsWorld(World):
         self._mounted: dict[tuple[str, str], tuple[float, dict[str, bytes]]] = {}
         super().__init__(seed, **options)
 
+    def run_controllers(self) -> None:
+        run_cert_manager(self)
+        super().run_controllers()
+
     def _files(self, pod: Manifest, port: str) -> dict[str, bytes]:
         key = (pod["metadata"]["uid"], port)
         if self.now_s >= self._mounted.get(key, (0.0, {}))[0]:
@@ -105,3 +136,8 @@ class TlsWorld(World):
                 self._require(is_valid, f"a {port} certificate has expired")
             for one, other in permutations(files, 2):
                 self._require(trusts(one["ca.crt"], other["tls.crt"]), f"a {port} certificate isn't trusted")
+        for pod, other in permutations([one for one in pods if "https" in served(one, "peer")], 2):
+            if allowed := flags_of(pod).get("--peer-cert-allowed-hostname"):
+                shown = self._files(other, "peer")
+                names = facts_of(KeyPair(shown["tls.crt"], shown["tls.key"])).names
+                self._require(bool(names & set(allowed.split(","))), "a peer has none of the allowed names")

@@ -111,12 +111,12 @@ def groups_of(context: Context) -> list[Group]:
     spec, observed, name = context.spec, context.observed, context.observed.name
     managed = spec.tls.managed if spec.tls is not None else None
     if managed is not None and managed.issuer is not None:
-        return []
+        managed = None
     used = {side.secret for one in present_transports(observed) for side in (one.client, one.peer)}
     settings = managed or tls.ManagedTls()
     peers = Group(
         secret=tls.peer_ca_secret(name),
-        leaves=(Leaf(secret=tls.peer_secret(name), names=peer_names(observed)),),
+        leaves=(Leaf(secret=tls.peer_secret(name), names=(*peer_names(observed), tls.peer_host_name(name))),),
         settings=settings,
         is_wanted=managed is not None or (spec.tls is None and spec.has_new_defaults),
     )

@@ -12,7 +12,8 @@ from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.manifests.issuer import API_VERSION
-from kvoperator.model import names, tls
+from kvoperator.model import names
+from kvoperator.model.tls import is_managed_secret
 
 __all__ = ["CERTIFICATES", "LANE"]
 
@@ -21,12 +22,14 @@ _REQUESTS: Final = ResourceType(API_VERSION, "certificaterequests", "Certificate
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
-    observed, managed = context.observed, context.spec.tls.managed if context.spec.tls else None
-    has_issuer = managed is not None and managed.issuer is not None
-    if not has_issuer and all(one.type != IssuerCondition.READY for one in observed.status.conditions):
+    observed, tls = context.observed, context.spec.tls
+    wanted: Sequence[str] = ()
+    if tls is not None and tls.managed is not None and tls.managed.issuer is not None:
+        wanted = (tls.peer_secret, tls.client_secret, tls.operator_secret)
+    if not wanted and all(one.type != IssuerCondition.READY for one in observed.status.conditions):
         return Proposal()
     try:
-        found = await _read(tools.kube, observed.namespace, observed.name)
+        found = await _read(tools.kube, observed.namespace, observed.name, wanted)
     except KubeRefusedError as error:
         found = Found(refusal=str(error))
     except KubeError as error:
@@ -36,18 +39,21 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
     return plan_issuer(context, found)
 
 
-async def _read(kube: KubeReader, namespace: str, cluster: str) -> Found:
+async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence[str]) -> Found:
     labels = names.common_labels(cluster, "certificate")
     listed = await kube.list(CERTIFICATES, namespace, labels=labels)
     own, certificates, secrets = {one["metadata"]["name"]: one for one in listed}, {}, {}
-    for name in (tls.peer_secret(cluster), tls.server_secret(cluster), tls.operator_secret(cluster)):
+    for name in wanted:
         if certificate := own.get(name) or await kube.get(CERTIFICATES, namespace, name):
             certificates[name] = certificate
         elif secret := await kube.get(SECRETS, namespace, name):
             secrets[name] = secret
     are_ready = all(map(is_ready, certificates.values()))
     requests = [] if are_ready else await kube.list(_REQUESTS, namespace, labels=labels)
-    return Found(certificates=certificates, secrets=secrets, requests=requests)
+    former = {
+        name: one for name, one in own.items() if name not in wanted and is_managed_secret(name, cluster)
+    }
+    return Found(certificates=certificates, secrets=secrets, requests=requests, former=former)
 
 
 async def _act(action: Apply | Delete, context: Context, tools: Tools) -> Sequence[Event]:

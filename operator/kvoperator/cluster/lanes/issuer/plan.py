@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.transport import present_transports
 from kvoperator.manifests.issuer import certificates
 from kvoperator.manifests.metadata import Manifest, drift
 from kvoperator.model import names
@@ -59,6 +60,8 @@ class Found:
     """Only those without a Certificate."""
     requests: Sequence[Manifest] = ()
     """CertificateRequests, if a Certificate isn't ready. Only they say what is wrong with the issuer."""
+    former: Mapping[str, Manifest] = field(default_factory=dict)
+    """The cluster's Certificates of issuers that the spec no longer names."""
 
 
 def plan_issuer(context: Context, found: Found) -> Proposal[Apply | Delete]:
@@ -71,11 +74,12 @@ def plan_issuer(context: Context, found: Found) -> Proposal[Apply | Delete]:
             return Proposal(changes=changes, conditions=shown, requeue_after_s=_LOOK_AGAIN_S)
         return Proposal(conditions=shown)
 
+    if changes := list(_deletions(context, found)):
+        return report(_Reason.PENDING, changes[0].description, *changes)
     if not wanted:
-        own = (one["metadata"] for one in found.certificates.values() if _is_of(cluster, one))
-        changes = [_change(Delete(one["name"], one["uid"]), one["name"], "deleting") for one in own]
         # The condition reminds the next pass to look for Certificates.
-        return report(_Reason.PENDING, changes[0].description, *changes) if changes else Proposal()
+        message = "cert-manager renews the certificates that members still use"
+        return report(_Reason.ISSUED, message) if found.former else Proposal()
     if found.refusal:
         return report(_Reason.REFUSED, found.refusal)
     if not found.is_installed:
@@ -109,6 +113,15 @@ def _change(action: Apply | Delete, name: str, verb: str) -> Change[Apply | Dele
     # The API server refuses the change if the object is no longer the one that was read.
     description = f"{verb} Certificate {name}"
     return Change(action=action, subject=name, description=description, needs_second_look=False)
+
+
+def _deletions(context: Context, found: Found) -> Iterator[Change[Apply | Delete]]:
+    """A former Certificate stays as long as a pod uses its Secret, because a move can take any time."""
+    sides = [side for one in present_transports(context.observed) for side in (one.client, one.peer)]
+    used = {name for side in sides for name in (side.secret, side.operator_secret)}
+    for name, one in found.former.items():
+        if name not in used:
+            yield _change(Delete(name, one["metadata"]["uid"]), name, "deleting")
 
 
 def _corrections(wanted: Sequence[Manifest], found: Found) -> Iterator[Change[Apply | Delete]]:
