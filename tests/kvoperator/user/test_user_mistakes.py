@@ -2,9 +2,9 @@
 
 from kvoperator.base.certificates import is_trusted_by
 from kvoperator.clients.kube import SECRETS
-from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
+from kvtest.operator.accounts import add_user, read_secret, user_condition
 from kvtest.operator.mistakes import settled, turns
-from kvtest.operator.tls import content, own_secrets
+from kvtest.operator.tls import content, own_secrets, run_cert_manager
 from kvtest.operator.world import NAMESPACE, World
 
 MANAGED = {"tls": {"managed": True}, "auth": {"managed": True}}
@@ -42,12 +42,14 @@ async def test_with_cert_manager_the_password_is_enough_and_the_old_certificate_
     world = await settled(1, **MANAGED)
     add_user(world)
     await turns(world, 1)
-    world.change_spec({"tls": {"managed": True, "issuerRef": {"name": "company"}}})
-    own_secrets(world, "issued")
-    for name in ("demo-server-tls", "demo-operator-tls"):
-        set_secret(world, name, read_secret(world, "issued-client"))
+    world.change_spec({"tls": {"managed": True, "issuerRef": {"name": "company"}, "overlapSeconds": 5}})
+    for _ in range(100):
+        run_cert_manager(world)
+        await turns(world, 1, seconds=8)
+        if world.is_settled():
+            break
     await turns(world, 2)
     secret = read_secret(world, "shop")
-    assert secret["ca.crt"] == read_secret(world, "issued-client")["ca.crt"]
+    assert secret["ca.crt"] == read_secret(world, "company")["ca.crt"]
     assert not secret.keys() & {"tls.crt", "tls.key", "ETCDCTL_CERT"}
     assert user_condition(world)["reason"] == "AllGood"
