@@ -14,7 +14,7 @@ from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
 
 STAGING = Kubernetes(namespace="e2e-copy")
-KINDS = "serviceaccounts,pods,networkpolicies,poddisruptionbudgets,services,statefulsets"
+KINDS = "secrets,serviceaccounts,pods,networkpolicies,poddisruptionbudgets,services,statefulsets"
 
 
 @pytest.fixture
