@@ -152,6 +152,12 @@ class _Handler(BaseHTTPRequestHandler):
             self.refuse(400, "InvalidRequest", "Object Lock needs Content-MD5 or x-amz-checksum- headers")
         elif mock.is_r2 and part and checksum:
             self.refuse(501, "NotImplemented")
+        elif "partNumber" in query:
+            # A part that was on its way when the upload was aborted doesn't begin the upload again.
+            if (begun := mock.uploads.get(key)) is None:
+                return self.refuse(404, "NoSuchUpload")
+            begun[part] = body
+            self.answer(200)
         elif part:
             mock.uploads.setdefault(key, {})[part] = body
             self.answer(200)
