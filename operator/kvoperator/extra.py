@@ -4,7 +4,7 @@ from typing import Final
 
 __all__ = ["missing_extra"]
 
-_PACKAGES: Final = frozenset({"aiohttp", "kopf", "kubernetes", "prometheus_client"})
+_PACKAGES: Final = frozenset({"kopf", "kubernetes", "prometheus_client"})
 
 
 def missing_extra(error: BaseException) -> str | None:

@@ -425,8 +425,8 @@ async def test_a_snapshot_that_0_1_0_stored_under_a_cut_name_is_found_by_its_che
 @pytest.mark.parametrize(
     ("missing", "command"),
     [
-        (["aiohttp", "kopf", "kubernetes", "prometheus_client"], "run"),
-        (["aiohttp"], "run"),
+        (["kopf", "kubernetes", "prometheus_client"], "run"),
+        (["kopf"], "run"),
     ],
 )
 def test_without_the_extra_a_command_says_what_to_install(missing: list[str], command: str) -> None:
