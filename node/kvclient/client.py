@@ -13,7 +13,7 @@ from kvclient.auth import AuthCalls
 from kvclient.cluster import ClusterCalls
 from kvclient.connection import ConnectionOptions, Connections
 from kvclient.endpoints import DEFAULT_ENDPOINT, parse_endpoints
-from kvclient.environment import Access
+from kvclient.environment import FollowedSecret, client_from_env
 from kvclient.errors import KvClientError
 from kvclient.keys import KeyRange, Keys, as_bytes, as_value, key_range
 from kvclient.lease import LeaseCalls
@@ -95,17 +95,10 @@ class Client:
         Raises:
             ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
         """
-        given = Access.from_variables()
-        found = given.with_secret()
-        client = cls(
-            found.required_endpoints(),
-            tls=found.tls(),
-            credentials=found.credentials(),
-            timeout_s=timeout_s,
-            connecting=connecting,
-        )
-        client._connections.follow(given)
-        return client
+        return client_from_env(cls, timeout_s=timeout_s, connecting=connecting)
+
+    def _follow(self, secret: FollowedSecret) -> None:
+        self._connections.follow(secret)
 
     @property
     def endpoints(self) -> list[str]:

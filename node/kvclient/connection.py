@@ -10,7 +10,7 @@ while, the next one is asked too, and the first answer is used.
 import asyncio
 import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass
 from math import inf
@@ -22,8 +22,8 @@ from grpc import aio
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
-from kvclient.endpoints import Endpoint, parse_endpoint, parse_endpoints
-from kvclient.environment import Access
+from kvclient.endpoints import Endpoint, parse_endpoint
+from kvclient.environment import FollowedSecret
 from kvclient.errors import (
     ClientClosedError,
     ConnectionFailedError,
@@ -309,20 +309,20 @@ class Connections:
         self._tls = tls
         self._options = options
         self._current = 0
-        self._given: Access | None = None
+        self._secret: FollowedSecret | None = None
         self.reset()
 
-    def follow(self, given: Access) -> None:
+    def follow(self, secret: FollowedSecret) -> None:
         """Read the mounted Secret again before each login, and whenever no endpoint can be connected."""
-        self._given = given
+        self._secret = secret
         self.reset()
 
     def reset(self) -> None:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
-        latest = None if self._given is None else self._latest_credentials
+        latest = None if self._secret is None else self._secret.credentials
         self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
-        self.tokens.has_certificate = bool(latest and self._tls and self._tls.cert_file)
+        self.tokens.has_certificate = self._may_use_certificate()
         self._connections = [
             Connection(each, self._tls, self._options, self.gate) for each in self._endpoints
         ]
@@ -452,27 +452,19 @@ class Connections:
 
     # -- private ---------------------------------------------------------------
 
-    def _latest_credentials(self) -> Credentials | None:
-        if self._given is not None:
-            with suppress(ValueError):  # The files may be in the middle of a change.
-                self._credentials = self._given.with_secret().credentials()
-        return self._credentials
+    def _may_use_certificate(self) -> bool:
+        return bool(self._secret and self._secret.may_be_late and self._tls and self._tls.cert_file)
 
     def _has_moved(self, tried: Sequence[Connection]) -> bool:
         """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` were others."""
-        if self._given is None:
-            return False
-        with suppress(ValueError):
-            access = self._given.with_secret()
-            tls = access.tls()
-            endpoints = parse_endpoints(access.required_endpoints(), has_tls=tls is not None)
-            if (endpoints, tls) != (self._endpoints, self._tls):
-                # Calls may still use the former connections.  They are closed with the client.
-                self._others.update({f"former {id(each)}": each for each in self._connections})
-                self._endpoints, self._tls, self._current = endpoints, tls, 0
-                self._connections = [Connection(each, tls, self._options, self.gate) for each in endpoints]
-                self.tokens.has_certificate = bool(tls and tls.cert_file)
-        return tried[0] not in self._connections
+        route = self._secret and self._secret.route()
+        if route and route != (self._endpoints, self._tls):
+            # Calls may still use the former connections.  They are closed with the client.
+            self._others.update({f"former {id(each)}": each for each in self._connections})
+            (self._endpoints, self._tls), self._current = route, 0
+            self._connections = [Connection(each, self._tls, self._options, self.gate) for each in route[0]]
+            self.tokens.has_certificate = self._may_use_certificate()
+        return self._secret is not None and tried[0] not in self._connections
 
     def _start_deadline_s(self) -> float:
         """Return until when to try again, if all endpoints refuse connections."""

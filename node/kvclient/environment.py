@@ -5,15 +5,17 @@ values that they had when the container started.  So if a variable came from tha
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Protocol, Self, TypeVar
 
+from kvclient.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 
-__all__ = ["DEFAULT_FOLDER", "FOLDER_VARIABLE", "Access"]
+__all__ = ["DEFAULT_FOLDER", "FOLDER_VARIABLE", "Access", "FollowedSecret", "client_from_env"]
 
 FOLDER_VARIABLE: Final = "KVCLUSTER_CREDENTIALS"
 DEFAULT_FOLDER: Final = "/etc/kvcluster/client"
@@ -30,6 +32,9 @@ class Access:
     ca_file: str | None = None
     cert_file: str | None = None
     key_file: str | None = None
+    skips_verification: bool = False
+    wants_tls: bool = False
+    """Use TLS even without files."""
 
     @classmethod
     def from_variables(cls) -> Self:
@@ -88,9 +93,14 @@ class Access:
 
     def tls(self) -> TlsConfig | None:
         """Raises ValueError if there is only one of certificate and key."""
-        if not (self.ca_file or self.cert_file or self.key_file):
+        if not (self.ca_file or self.cert_file or self.key_file or self.skips_verification or self.wants_tls):
             return None
-        return TlsConfig(ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
+        return TlsConfig(
+            ca_file=self.ca_file,
+            cert_file=self.cert_file,
+            key_file=self.key_file,
+            skips_verification=self.skips_verification,
+        )
 
     def credentials(self) -> Credentials | None:
         """Raises ValueError if there is a user without a password."""
@@ -102,6 +112,54 @@ class Access:
         if not separator:
             raise ValueError(f"the user {name} has no password; set KVCTL_PASSWORD")
         return Credentials(name, password)
+
+
+class FollowedSecret:
+    """Reads the mounted Secret again for a running client.  Its files may be in the middle of a change."""
+
+    def __init__(self, given: Access) -> None:
+        self._given = given
+        self._found = given.with_secret()
+        self._credentials = self._found.credentials()
+
+    @property
+    def may_be_late(self) -> bool:
+        """Whether the password comes from the Secret, which gets a new one later than the cluster does."""
+        return self._found.password != self._given.password or not self._found.user
+
+    def credentials(self) -> Credentials | None:
+        """Return the newest user and password that could be read."""
+        with suppress(ValueError):
+            self._credentials = self._read().credentials()
+        return self._credentials
+
+    def route(self) -> tuple[Sequence[Endpoint], TlsConfig | None] | None:
+        """Return the endpoints and the TLS files, or None if they can't be read now."""
+        with suppress(ValueError):
+            access = self._read()
+            tls = access.tls()
+            return parse_endpoints(access.required_endpoints(), has_tls=tls is not None), tls
+        return None
+
+    def _read(self) -> Access:
+        self._found = self._given.with_secret()
+        return self._found
+
+
+class _Follower(Protocol):
+    def _follow(self, secret: FollowedSecret) -> None: ...
+
+
+_Client = TypeVar("_Client", bound=_Follower)
+
+
+def client_from_env(kind: Callable[..., _Client], **options: object) -> _Client:
+    """Return a client of this kind that follows the Secret.  Raises ValueError."""
+    given = Access.from_variables()
+    found = given.with_secret()
+    client = kind(found.required_endpoints(), tls=found.tls(), credentials=found.credentials(), **options)
+    client._follow(FollowedSecret(given))
+    return client
 
 
 def _variable(name: str) -> str | None:

@@ -8,6 +8,7 @@ import kvclient
 import pytest
 from kvclient import AuthenticationFailedError, Credentials, TlsConfig, prefix
 from kvclient.aio import Client
+from kvclient.cli.session import Session
 from kvclient.environment import Access
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
@@ -88,6 +89,22 @@ async def test_a_running_client_reads_a_new_password(secret, guarded, authority)
             fill(secret, password="third")
             await client.put("/shop/a", "2")
         assert (await root.get("/shop/a")).value == b"2"
+
+
+async def test_a_running_kvctl_reads_a_new_password(secret, guarded, authority):
+    mount(secret, guarded, authority.issue("nobody"))
+    fill(secret, username="shop", password="before")
+    async with Client(**guarded) as root, Session().client() as client:
+        await root.auth.change_password("shop", "before")
+        await client.put("/shop/c", "1")
+        await root.auth.change_password("shop", "after")
+        fill(secret, password="after")
+        await client.put("/shop/c", "2")
+
+
+def test_the_certificate_does_not_hide_a_wrong_password_in_the_options(secret, guarded, authority):
+    mount(secret, guarded, authority.issue("shop"))
+    assert b"authentication failed" in call_kvctl([], "--user=root:wrong", "get", "/shop/a").stderr
 
 
 async def test_the_certificate_serves_until_the_new_password_is_mounted(secret, guarded, authority):

@@ -14,10 +14,10 @@ from kvclient.endpoints import DEFAULT_ENDPOINT
 if TYPE_CHECKING:
     from kvclient.client import Client
     from kvclient.connection import ConnectionOptions
+    from kvclient.environment import Access
     from kvclient.errors import KvClientError
     from kvclient.output.printer import Printer
     from kvclient.tls import TlsConfig
-    from kvclient.tokens import Credentials
 
 __all__ = [
     "CommandFailedError",
@@ -65,6 +65,8 @@ class Session:
     discovery_srv: str | None = None
     discovery_srv_name: str | None = None
     insecure_discovery: bool | None = None
+    #: The options as they were before the mounted Secret filled them in.
+    _given: "Access | None" = None
 
     @property
     def endpoint_list(self) -> list[str]:
@@ -78,32 +80,41 @@ class Session:
         return (self.write_out or "simple") == "simple"
 
     def client(self) -> "Client":
-        """Return a client for the endpoints in the options.
+        """Return a client for the endpoints in the options.  It follows the mounted Secret, if that is used.
 
         Raises:
             click.UsageError: An endpoint or a TLS option is wrong.
         """
-        self._read_secret()
-        return self.client_of(*self.endpoint_list)
+        from kvclient.environment import FollowedSecret
 
-    def _read_secret(self) -> None:
-        """Take the options that are missing from the mounted Secret, if there is one."""
+        given = self._given = self._given or self._access()
+        try:
+            found = given.with_secret()
+            self.endpoints, self.user = tuple(found.endpoints), found.user
+            self.password = found.password or self.password
+            self.ca_file, self.cert_file, self.key_file = found.ca_file, found.cert_file, found.key_file
+            client = self.client_of(*self.endpoint_list)
+            if found != given:
+                # A password that was typed at the prompt counts like one in the options.
+                typed = None if found.password else self.password
+                client._follow(FollowedSecret(replace(given, password=given.password or typed)))
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
+        return client
+
+    def _access(self) -> "Access":
         from kvclient.environment import Access
 
-        given = Access(
+        return Access(
             endpoints=self.endpoint_list if self.endpoints else (),
             user=self.user,
             password=self.password,
             ca_file=self.ca_file,
             cert_file=self.cert_file,
             key_file=self.key_file,
+            skips_verification=self.skips_verification,
+            wants_tls=self.insecure_transport is False,
         )
-        try:
-            found = given.with_secret()
-        except ValueError as error:
-            raise click.UsageError(str(error)) from None
-        self.endpoints, self.user, self.password = tuple(found.endpoints), found.user, found.password
-        self.ca_file, self.cert_file, self.key_file = found.ca_file, found.cert_file, found.key_file
 
     def client_of(self, *endpoints: str) -> "Client":
         """Return a client for these endpoints, with the other options applied.
@@ -115,13 +126,14 @@ class Session:
 
         if self.discovery_srv:
             raise click.UsageError("--discovery-srv is not supported: use --endpoints")
+        if self.user and not self.password and ":" not in self.user:
+            self.password = ask_password("Password: ")
+        access = self._access()
         try:
             return Client(
                 endpoints,
-                tls=self.tls(
-                    self.ca_file, self.cert_file, self.key_file, is_wanted=self.insecure_transport is False
-                ),
-                credentials=self.credentials(),
+                tls=access.tls(),
+                credentials=access.credentials(),
                 timeout_s=_DEFAULT_TIMEOUT_S if self.command_timeout_s is None else self.command_timeout_s,
                 connecting=self.connecting(),
             )
@@ -141,16 +153,8 @@ class Session:
         Raises:
             ValueError: Only one of certificate and key is given.
         """
-        from kvclient.tls import TlsConfig
-
-        if not (ca_file or cert_file or key_file or self.skips_verification or is_wanted):
-            return None
-        return TlsConfig(
-            ca_file=ca_file,
-            cert_file=cert_file,
-            key_file=key_file,
-            skips_verification=self.skips_verification,
-        )
+        files = replace(self._access(), ca_file=ca_file, cert_file=cert_file, key_file=key_file)
+        return replace(files, wants_tls=is_wanted).tls()
 
     def connecting(self) -> "ConnectionOptions":
         """Return the connection options."""
@@ -164,20 +168,6 @@ class Session:
             max_send_bytes=self.max_request_bytes,
             max_receive_bytes=self.max_recv_bytes,
         )
-
-    def credentials(self) -> "Credentials | None":
-        """Return user and password, or None without ``--user``.  A missing password is prompted for once."""
-        from kvclient.tokens import Credentials
-
-        if not self.user:
-            return None
-        if self.password:
-            return Credentials(self.user, self.password)
-        name, separator, password = self.user.partition(":")
-        if not separator:
-            self.password = ask_password("Password: ")
-            return Credentials(self.user, self.password)
-        return Credentials(name, password)
 
     def run(self, work: "Callable[[Client], Awaitable[T]]") -> T:
         """Run ``work`` with a client, and close the client afterwards."""
@@ -200,7 +190,7 @@ class Session:
         # Like etcdctl's --debug, print the effective options, but never the password.  --user may contain it.
         shown = replace(self, user=self.user and self.user.partition(":")[0])
         for name in self.__slots__:
-            if name != "password":
+            if name not in ("password", "_given"):
                 click.echo(f"{name}={getattr(shown, name)}", err=True)
 
     def printer(self, *, for_people: str = "simple") -> "Printer":

@@ -20,7 +20,7 @@ from kvclient import client as asynchronous
 from kvclient.arguments import also_named, refusing
 from kvclient.connection import ConnectionOptions
 from kvclient.endpoints import DEFAULT_ENDPOINT
-from kvclient.environment import Access
+from kvclient.environment import FollowedSecret, client_from_env
 from kvclient.errors import ClientClosedError
 from kvclient.forking import FORKS
 from kvclient.keys import Keys, prefix
@@ -85,20 +85,10 @@ class Client(_Closing):
     @classmethod
     def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
         """Return a client for the mounted Secret of a KVUser; see `kvclient.aio.Client.from_env`."""
-        given = Access.from_variables()
-        found = given.with_secret()
-        client = cls(
-            found.required_endpoints(),
-            tls=found.tls(),
-            credentials=found.credentials(),
-            timeout_s=timeout_s,
-            connecting=connecting,
-        )
-        client._follow(given)
-        return client
+        return client_from_env(cls, timeout_s=timeout_s, connecting=connecting)
 
-    def _follow(self, given: Access) -> None:
-        self._client._connections.follow(given)
+    def _follow(self, secret: FollowedSecret) -> None:
+        self._client._follow(secret)
 
     def close(self) -> None:
         """Close all connections.  In other threads, watches end and calls raise `ClientClosedError`."""

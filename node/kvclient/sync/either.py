@@ -15,7 +15,7 @@ from kvclient import client as asynchronous
 from kvclient import sync
 from kvclient.connection import ConnectionOptions
 from kvclient.endpoints import DEFAULT_ENDPOINT
-from kvclient.environment import Access
+from kvclient.environment import FollowedSecret
 from kvclient.lease import LeaseCalls
 from kvclient.sync.awaiting import awaits_result
 from kvclient.tls import TlsConfig
@@ -130,9 +130,9 @@ class Client(sync.Client):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _follow(self, given: Access) -> None:
-        super()._follow(given)
-        self._aio._connections.follow(given)
+    def _follow(self, secret: FollowedSecret) -> None:
+        super()._follow(secret)
+        self._aio._follow(secret)
 
     async def _close_async(self) -> None:
         # In the first release, a closed client connected again at its next call.
