@@ -1,0 +1,1 @@
+"""Reads and writes etcd's snapshot files, which are bbolt databases followed by their SHA-256."""

@@ -1,0 +1,152 @@
+"""Reads the buckets of a bbolt file, one page at a time.
+
+Only the meta pages have checksums, so no other number is trusted.  A walk visits no page twice and keeps only
+one path of the tree in memory.
+"""
+
+import os
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode.etcd_files.pages import (
+    BRANCH,
+    BRANCH_ELEMENT,
+    BUCKET,
+    HEADER,
+    IS_BUCKET,
+    LEAF,
+    LEAF_ELEMENT,
+    START_BYTES,
+    newest_meta,
+)
+from kvnode.storage.errors import SnapshotError
+
+__all__ = ["BboltReader"]
+
+#: Every branch has two children or more, so no real tree is nearly this deep.
+_MAX_DEPTH: Final = 40
+#: A leaf has up to four large values, and etcd advises against requests above 10 MiB.
+_MAX_NODE_BYTES: Final = 1 << 28
+#: etcd has ten.
+_MAX_BUCKETS: Final = 1000
+
+
+class BboltReader:
+    """The buckets in the first ``size_bytes`` of an open file.  All methods raise ``SnapshotError``."""
+
+    def __init__(self, name: str, descriptor: int, size_bytes: int) -> None:
+        self._name = name
+        self._descriptor = descriptor
+        meta = newest_meta(self.read(0, min(START_BYTES, size_bytes)))
+        if meta is None:
+            problem = "it ends too early" if size_bytes < 512 else "both of its meta pages are damaged"
+            raise SnapshotError(name, problem)
+        self._page_bytes = meta.page_bytes
+        self._page_count = meta.page_count
+        if size_bytes < (needed := meta.page_count * meta.page_bytes):
+            raise SnapshotError(name, f"it ends too early, after {size_bytes} of {needed} bytes")
+        self._root = meta.root
+
+    def buckets(self) -> dict[bytes, bytes]:
+        """Return the buckets by name, in order, each in the form that ``leaves`` takes."""
+        found: dict[bytes, bytes] = {}
+        for leaf in self._walk(self._root, IS_BUCKET, False):
+            found.update(leaf)
+            if len(found) > _MAX_BUCKETS or sum(map(len, (*found, *found.values()))) > _MAX_NODE_BYTES:
+                raise SnapshotError(self._name, "it is a bbolt database, but not one of etcd")
+        return found
+
+    def leaves(self, bucket: bytes, backwards: bool = False) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the pairs of a bucket, a leaf at a time.  Within a leaf they always ascend."""
+        if len(bucket) < BUCKET.size:
+            raise self._damaged(self._root, "has an incomplete bucket")
+        if root := BUCKET.unpack_from(bucket)[0]:
+            return self._walk(root, 0, backwards)
+        inline = bucket[BUCKET.size :]
+        if len(inline) < HEADER.size or HEADER.unpack_from(inline)[1] != LEAF:
+            raise self._damaged(self._root, "has a bucket without a leaf")
+        return iter([self._pairs(self._root, inline, 0)])
+
+    def read(self, at: int, count: int) -> bytes:
+        """Return exactly ``count`` bytes of the file."""
+        try:
+            data = os.pread(self._descriptor, count, at)
+        except OSError as error:
+            raise SnapshotError(self._name, f"can't be read: {error.strerror}") from error
+        if len(data) != count:
+            raise SnapshotError(self._name, "it changed while it was read")
+        return data
+
+    def _walk(self, root: int, flags: int, backwards: bool) -> Iterator[list[tuple[bytes, bytes]]]:
+        seen = bytearray(self._page_count // 8 + 1)
+        #: For each level, the pages that are still to visit, the next one last.
+        path = [[root]]
+        last = b""
+        while path:
+            if not path[-1]:
+                path.pop()
+                continue
+            page = path[-1].pop()
+            kind, count, data = self._node(page, seen)
+            if kind == BRANCH:
+                if not count or len(path) > _MAX_DEPTH:
+                    raise self._damaged(page, "is a branch that leads to no leaf")
+                table = data[HEADER.size : HEADER.size + count * BRANCH_ELEMENT.size]
+                children = [element[2] for element in BRANCH_ELEMENT.iter_unpack(table)]
+                path.append(children if backwards else children[::-1])
+            elif pairs := self._pairs(page, data, flags):
+                if pairs[0][0] <= last and not backwards:
+                    raise self._damaged(page, "has keys that are out of order")
+                last = pairs[-1][0]
+                yield pairs
+            elif page != root:
+                raise self._damaged(page, "is an empty leaf")
+
+    def _node(self, page: int, seen: bytearray) -> tuple[int, int, bytes]:
+        """Return the kind of a page, its number of elements, and its bytes.  Mark it in ``seen``."""
+        if not 2 <= page < self._page_count:
+            raise self._damaged(page, "is in use, but outside of the database")
+        at = page * self._page_bytes
+        data = self.read(at, self._page_bytes)
+        number, kind, count, more = HEADER.unpack_from(data)
+        if number != page or kind not in (BRANCH, LEAF):
+            raise self._damaged(page, "has a wrong header")
+        room = (1 + more) * self._page_bytes
+        needed = HEADER.size + count * LEAF_ELEMENT.size
+        if page + more >= self._page_count or needed > room:
+            raise self._damaged(page, "has a wrong length")
+        if more and kind == LEAF and count:
+            # The last element must confirm the length, so that one wrong number costs no memory.
+            last_at = needed - LEAF_ELEMENT.size
+            element = data[last_at:needed] if needed <= len(data) else self.read(at + last_at, 16)
+            needed = max(needed, last_at + sum(LEAF_ELEMENT.unpack(element)[1:]))
+            if needed > min(room, _MAX_NODE_BYTES):
+                raise self._damaged(page, "has a wrong length")
+        for each in range(page, page + 1 + more):
+            if seen[each >> 3] >> (each & 7) & 1:
+                raise self._damaged(each, "is used twice")
+            seen[each >> 3] |= 1 << (each & 7)
+        return kind, count, self.read(at, needed) if needed > len(data) else data
+
+    def _pairs(self, page: int, data: bytes, flags: int) -> list[tuple[bytes, bytes]]:
+        end: int = HEADER.size + HEADER.unpack_from(data)[2] * LEAF_ELEMENT.size
+        if end > len(data):
+            raise self._damaged(page, "has a wrong length")
+        pairs: list[tuple[bytes, bytes]] = []
+        at, last = 0, b""
+        for found_flags, position, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(data[16:end]):
+            at += 16
+            value_at = end + key_bytes
+            key = data[end:value_at]
+            if at + position != end or found_flags != flags:
+                raise self._damaged(page, "has a wrong element")
+            if key <= last:
+                raise self._damaged(page, "has keys that are out of order")
+            last, end = key, value_at + value_bytes
+            pairs.append((key, data[value_at:end]))
+        if end > len(data):
+            raise self._damaged(page, "has a wrong length")
+        return pairs
+
+    def _damaged(self, page: int, problem: str) -> SnapshotError:
+        return SnapshotError(self._name, f"it is damaged: page {page} {problem}")

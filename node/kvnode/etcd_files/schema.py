@@ -1,0 +1,83 @@
+"""What etcd 3.4 to 3.7 keep in their buckets.
+
+::
+
+    key        <main> _ <sub> [t]: mvccpb.KeyValue; the trailing ``t`` marks a deletion
+    lease      <ID>: ID, TTL and remaining TTL, as a protobuf message
+    auth       authEnabled: one byte; authRevision: 8 bytes
+    authUsers  name: authpb.User
+    authRoles  name: authpb.Role
+    meta       the compaction marks, as revisions; the applied index and its term; storageVersion
+
+The other four describe the old cluster and its alarms, which no restore keeps.
+"""
+
+import struct
+from typing import Final
+
+from kvnode.mvcc.records import varint
+
+__all__ = [
+    "AUTH_ENABLED",
+    "AUTH_REVISION",
+    "BUCKETS",
+    "DIGEST_BYTES",
+    "FINISHED",
+    "LEASE_RECORD",
+    "SCHEDULED",
+    "decode_lease",
+    "encode_lease",
+    "revision_bytes",
+]
+
+BUCKETS: Final = (
+    b"alarm",
+    b"auth",
+    b"authRoles",
+    b"authUsers",
+    b"cluster",
+    b"key",
+    b"lease",
+    b"members",
+    b"members_removed",
+    b"meta",
+)
+AUTH_ENABLED: Final = b"authEnabled"
+AUTH_REVISION: Final = b"authRevision"
+SCHEDULED: Final = b"scheduledCompactRev"
+FINISHED: Final = b"finishedCompactRev"
+#: The SHA-256 after the database.  Only the file's length tells whether it is there.
+DIGEST_BYTES: Final = 32
+#: A lease's TTL and its remaining time, as our lessor stores them.
+LEASE_RECORD: Final = struct.Struct(">qq")
+
+
+def revision_bytes(main: int) -> bytes:
+    """Return the first key of a revision, which is also the form of a compaction mark."""
+    return main.to_bytes(8, "big") + b"_" + bytes(8)
+
+
+def encode_lease(lease_id: int, ttl_s: int, remaining_s: int) -> bytes:
+    fields = ((b"\x08", lease_id), (b"\x10", ttl_s), (b"\x18", remaining_s))
+    return b"".join(tag + varint(number) for tag, number in fields if number)
+
+
+def decode_lease(data: bytes) -> tuple[int, int, int]:
+    """Return ID, TTL and remaining time, without sign.
+
+    Raises:
+        ValueError: The message has more than numbers, or is incomplete.
+    """
+    if len(data) > 100:
+        raise ValueError("too long")
+    numbers, number, shift = [], 0, 0
+    for byte in data:
+        number |= (byte & 0x7F) << shift
+        shift += 7
+        if byte < 0x80:
+            numbers.append(number)
+            number = shift = 0
+    fields = dict(zip(numbers[::2], numbers[1::2], strict=True))
+    if shift or any(tag & 7 for tag in fields):
+        raise ValueError("not only numbers")
+    return fields.get(0x08, 0), fields.get(0x10, 0), fields.get(0x18, 0)
