@@ -164,7 +164,7 @@ class EtcdSnapshot:
                 pair = parse(value)
                 name = pair.key
                 if len(key) == 17:
-                    is_right = 0 < pair.create_revision <= main == pair.mod_revision and 0 < pair.version
+                    is_right = 0 < pair.create_revision <= main == pair.mod_revision and pair.version > 0
                 else:
                     is_right = value == encode_tombstone(name)
                 # A member takes the key from the beginning of a record, without parsing it.
