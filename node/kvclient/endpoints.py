@@ -2,10 +2,11 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Protocol
 
 from kvclient.arguments import check_type
 
-__all__ = ["DEFAULT_ENDPOINT", "Endpoint", "parse_endpoint", "parse_endpoints"]
+__all__ = ["DEFAULT_ENDPOINT", "Endpoint", "Tunnel", "parse_endpoint", "parse_endpoints"]
 
 #: Where a member serves clients if its flags name no other address.
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
@@ -20,6 +21,16 @@ class Endpoint:
     target: str
     """The address in grpc's form."""
     is_secure: bool
+
+
+class Tunnel(Protocol):
+    """A way to members whose own addresses can't be reached from here.  ``target`` is ``host:port``."""
+
+    def local_address(self, target: str) -> str | None:
+        """Return the ``host:port`` that leads to ``target``; None to connect directly."""
+
+    def failure(self, target: str) -> str:
+        """Return why the last connection didn't get through to ``target``; empty if it did."""
 
 
 def parse_endpoint(text: str, *, has_tls: bool) -> Endpoint:

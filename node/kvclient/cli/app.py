@@ -14,7 +14,16 @@ from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.output.formats import FORMATS
 from kvclient.output.stdout import flush, for_stderr
 
-__all__ = ["KvctlCommand", "LazyGroup", "global_options", "kvctl", "main", "run", "without_truth_values"]
+__all__ = [
+    "KvctlCommand",
+    "LazyGroup",
+    "global_options",
+    "kvctl",
+    "main",
+    "run",
+    "run_tree",
+    "without_truth_values",
+]
 
 # The same exit codes as etcdctl's, so that scripts keep working.
 EXIT_ERROR: Final = 1
@@ -262,6 +271,8 @@ class LazyGroup(click.Group):
         wanted = args[0]
         found = [wanted] if wanted in names else [name for name in names if name.startswith(wanted)]
         if len(found) != 1:
+            if ctx.resilient_parsing:  # A shell asks for completions, and would show the traceback.
+                return None, None, args[1:]
             suggestions = found or _close_names(wanted, names)
             text = f'unknown command "{wanted}" for "{ctx.command_path}"'
             if suggestions:
@@ -348,7 +359,7 @@ _COMMANDS: Final = {
 def _version_option() -> click.Option:
     def print_version(ctx: click.Context, param: click.Parameter, value: Any) -> None:
         del param
-        if value:
+        if value and not ctx.resilient_parsing:
             ctx.invoke(_command("maintenance:version"))
             ctx.exit()
 
@@ -389,8 +400,13 @@ def run(args: Sequence[str]) -> int:
         from click.shell_completion import shell_complete
 
         return shell_complete(kvctl(), {}, "kvctl", _COMPLETION_VARIABLE, os.environ[_COMPLETION_VARIABLE])
+    return run_tree(kvctl(), "kvctl", args, Session())
+
+
+def run_tree(tree: click.Group, name: str, args: Sequence[str], session: Session) -> int:
+    """Like `run`, for a program that has kvctl's commands among its own."""
     try:
-        result = kvctl().main(args=list(args), prog_name="kvctl", standalone_mode=False)
+        result = tree.main(args=list(args), prog_name=name, standalone_mode=False, obj=session)
         flush()
         return result if isinstance(result, int) else 0
     except BrokenPipeError:
