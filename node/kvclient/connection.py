@@ -22,7 +22,7 @@ from grpc import aio
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
-from kvclient.endpoints import Endpoint, parse_endpoint
+from kvclient.endpoints import Endpoint, Tunnel, parse_endpoint
 from kvclient.environment import FollowedSecret
 from kvclient.errors import (
     ClientClosedError,
@@ -99,6 +99,8 @@ class ConnectionOptions:
     """Maximum size of a request.  0 means that only the servers limit it."""
     max_receive_bytes: int = 0
     """Maximum size of a response.  0 means no limit."""
+    tunnel: Tunnel | None = None
+    """Certificates are still checked for the endpoint's own host."""
 
 
 class Connection:
@@ -208,15 +210,19 @@ class Connection:
             # Members are reached directly, never through an HTTP proxy from the environment.
             ("grpc.enable_http_proxy", 0),
         ]
+        own = self.endpoint.target
+        target = (wanted.tunnel and wanted.tunnel.local_address(own)) or own
         if not self.endpoint.is_secure:
-            return aio.insecure_channel(self.endpoint.target, options=options)
+            return aio.insecure_channel(target, options=options)
         tls = self._tls or TlsConfig()
         try:
-            credentials, names = await channel_security(tls, self.endpoint.target, self._dial_timeout_s)
+            credentials, names = await channel_security(tls, target, self._dial_timeout_s)
         except ValueError as error:
             # The files may be in the middle of a renewal, so a later attempt can succeed.
             raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
-        return aio.secure_channel(self.endpoint.target, credentials, options=[*options, *names])
+        if target != own and not names:
+            names = [("grpc.ssl_target_name_override", own.rpartition(":")[0])]
+        return aio.secure_channel(target, credentials, options=[*options, *names])
 
     async def _dial(self, channel: aio.Channel, deadline_s: float) -> None:
         remaining_s = deadline_s - asyncio.get_running_loop().time()
@@ -238,16 +244,22 @@ class Connection:
                 return
             # grpc's timer has the same length as ours, and the message must not depend on which one wins.
             if not _TIMED_OUT.search(details):
-                reason = _connect_reason(details) + self._tls_advice(details)
+                reason = self._tunnel_failure() or _connect_reason(details) + self._tls_advice(details)
                 raise ConnectionFailedError([(self.endpoint.text, reason)])
             timeout_s = self._dial_timeout_s
         reason = f"no connection within {round(timeout_s, 2):g} s"
-        if await self._is_listening():
+        if failure := self._tunnel_failure():
+            reason = failure
+        elif await self._is_listening():
             reason = (
                 f"no answer within {round(timeout_s, 2):g} s, though it accepts connections."
                 " A starting member answers only when most members of its cluster are running"
             )
         raise ConnectionFailedError([(self.endpoint.text, reason)])
+
+    def _tunnel_failure(self) -> str:
+        tunnel = self._options.tunnel
+        return tunnel.failure(self.endpoint.target) if tunnel else ""
 
     async def _is_listening(self) -> bool:
         """Return whether the endpoint accepts TCP connections, which it does before it answers any."""

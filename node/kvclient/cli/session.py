@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from kvclient.endpoints import DEFAULT_ENDPOINT
+from kvclient.endpoints import DEFAULT_ENDPOINT, parse_endpoint
 
 if TYPE_CHECKING:
     from kvclient.client import Client
@@ -168,6 +168,18 @@ class Session:
             max_send_bytes=self.max_request_bytes,
             max_receive_bytes=self.max_recv_bytes,
         )
+
+    def fetch(self, endpoint: str, path: str) -> bytes:
+        """Return a page of an endpoint, such as ``/metrics``.  This blocks.
+
+        Raises:
+            OSError: The endpoint can't be reached, or doesn't have the page.
+            ValueError: The endpoint or a TLS option is wrong.
+        """
+        from kvclient.cli.pages import fetch
+
+        tls = self._access().tls()
+        return fetch(parse_endpoint(endpoint, has_tls=tls is not None), path, tls, self.connecting().tunnel)
 
     def run(self, work: "Callable[[Client], Awaitable[T]]") -> T:
         """Run ``work`` with a client, and close the client afterwards."""
