@@ -5,7 +5,6 @@ import math
 import random
 import sys
 import time
-import urllib.request
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -335,23 +334,9 @@ def _fetched_metric(found: Session) -> float:
         OSError: The endpoint can't be reached.
         ValueError: The metric is missing.
     """
-    import ssl
-
-    endpoint = found.endpoint_list[0]
-    if "://" not in endpoint:
-        endpoint = f"http://{endpoint}"
-    context = None
-    if endpoint.startswith("https://"):
-        context = ssl.create_default_context(cafile=found.ca_file)
-        if found.cert_file:
-            context.load_cert_chain(found.cert_file, found.key_file)
-        if found.skips_verification:
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
-    with urllib.request.urlopen(f"{endpoint}/metrics", timeout=5.0, context=context) as answer:
-        for line in answer.read().decode().splitlines():
-            if line.startswith(f"{_MEMORY_METRIC} "):
-                return float(line.split()[1])
+    for line in found.fetch(found.endpoint_list[0], "/metrics").decode().splitlines():
+        if line.startswith(f"{_MEMORY_METRIC} "):
+            return float(line.split()[1])
     raise ValueError(f"could not find: {_MEMORY_METRIC}")
 
 
