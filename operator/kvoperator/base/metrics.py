@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from kvnode import __version__
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
-from kvoperator.model.conditions import ConditionStatus, ConditionType
+from kvoperator.model.conditions import ConditionStatus
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["Metrics"]
@@ -65,6 +65,7 @@ class Metrics:
             [*labels, "condition", "status"],
             registry=self.registry,
         )
+        self._shown_conditions: dict[tuple[str, str], set[str]] = {}
         self._operation = Gauge(
             "kvoperator_cluster_operation_started_seconds",
             "When the current change began, in seconds since the epoch; 0 if there is none.",
@@ -98,10 +99,10 @@ class Metrics:
                 gauge.labels(namespace, name).set(value)
         operation = status.operation
         self._operation.labels(namespace, name).set(operation.started_s if operation is not None else 0)
-        for kind in {ConditionType.HIBERNATED, ConditionType.UPGRADED} - {
-            one.type for one in status.conditions
-        }:
+        kinds = {one.type for one in status.conditions}
+        for kind in self._shown_conditions.get((namespace, name), kinds) - kinds:
             self._condition.remove_by_labels({"namespace": namespace, "name": name, "condition": kind})
+        self._shown_conditions[namespace, name] = kinds
         for condition in status.conditions:
             for possible in ConditionStatus:
                 is_it = condition.status == possible.value
@@ -109,6 +110,7 @@ class Metrics:
 
     def forget(self, namespace: str, name: str) -> None:
         """Remove the series of a deleted cluster."""
+        self._shown_conditions.pop((namespace, name), None)
         for gauge in (
             self._voters,
             self._learners,
