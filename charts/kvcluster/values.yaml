@@ -44,6 +44,23 @@ resources:
 podDisruptionBudget:
   enabled: true
 
+# PodMonitors for the operator and all members, alerts, and a Grafana dashboard. See docs/guides/monitor.md.
+monitoring:
+  enabled: false # needs the CRDs of the Prometheus operator
+  labels: {} # of the PodMonitors and the PrometheusRule. kube-prometheus-stack needs {release: ITS_RELEASE_NAME}
+  interval: 30s # between scrapes; at most 1m
+  alerts:
+    enabled: true
+    runbookUrl: docs/guides/runbook.md # set it to the address of your copy. Each alert adds "#" and its name
+    labels: {} # added to every alert, for routing
+    disabled: [] # names of alerts to leave out
+  dashboard:
+    enabled: true
+    namespace: "" # of the ConfigMap. Default: the release's
+    labels: {grafana_dashboard: "1"} # what Grafana's sidecar looks for
+    annotations: {}
+
+# Only a PodMonitor for the operator. monitoring.enabled includes it.
 metrics:
   podMonitor:
     enabled: false # needs the CRDs of the Prometheus operator
