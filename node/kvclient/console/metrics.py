@@ -1,0 +1,67 @@
+"""Reads the few metrics that the overview needs from the members' ``/metrics``."""
+
+import asyncio
+import re
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+__all__ = ["Fetch", "Metrics", "Scraper"]
+
+#: Takes an endpoint and a path, blocks, and returns the page.
+Fetch: TypeAlias = Callable[[str, str], bytes]
+
+_WAIT_S: Final = 0.8
+
+
+@dataclass(frozen=True, slots=True)
+class Metrics:
+    """One member's counters since its start, and its quota."""
+
+    reads: float
+    syncs: float
+    sync_s: float
+    quota_bytes: float
+
+
+def _parsed(text: str) -> Metrics:
+    def total(series: str) -> float:
+        return sum(map(float, re.findall(rf"\n{series} (\S+)", text)))
+
+    return Metrics(
+        reads=total(r'grpc_server_started_total\{[^}]*grpc_method="Range(?:Stream)?"[^}]*\}'),
+        syncs=total("etcd_disk_wal_fsync_duration_seconds_count"),
+        sync_s=total("etcd_disk_wal_fsync_duration_seconds_sum"),
+        quota_bytes=total("etcd_server_quota_backend_bytes"),
+    )
+
+
+class Scraper:
+    """Reads from all members at once, with at most one open request for each."""
+
+    def __init__(self, fetch: Fetch) -> None:
+        self._fetch = fetch
+        self._open: dict[str, asyncio.Future[Metrics | None]] = {}
+
+    async def read(self, endpoints: Sequence[str]) -> dict[str, Metrics]:
+        """Return what arrives in time.  An endpoint may serve no metrics, as behind a gRPC proxy."""
+        for endpoint in set(endpoints) - set(self._open):
+            result: Future[Metrics | None] = Future()
+            result.set_running_or_notify_cancel()
+            self._open[endpoint] = asyncio.wrap_future(result)
+            # Not a thread of the event loop, which would wait for a frozen member at the exit.
+            threading.Thread(target=self._read_one, args=(endpoint, result), daemon=True).start()
+        if self._open:
+            await asyncio.wait(self._open.values(), timeout=_WAIT_S)
+        ended = {
+            name: self._open.pop(name).result() for name, each in list(self._open.items()) if each.done()
+        }
+        return {endpoint: metrics for endpoint, metrics in ended.items() if metrics}
+
+    def _read_one(self, endpoint: str, result: Future[Metrics | None]) -> None:
+        try:
+            result.set_result(_parsed(self._fetch(endpoint, "/metrics").decode()))
+        except (OSError, ValueError):
+            result.set_result(None)

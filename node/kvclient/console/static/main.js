@@ -1,0 +1,93 @@
+// The frame of the page: navigation, the cluster's health, and the view that the address names.
+import { connect, useCall, useConnection } from "./api.js";
+import { link, parseLink } from "./format.js";
+import { Icon } from "./parts/icons.js";
+import { Loading, Notice } from "./parts/states.js";
+import { html, render, useEffect, useLayoutEffect, useState } from "./preact.js";
+import { Access } from "./views/access.js";
+import { Keys } from "./views/keys.js";
+import { Leases } from "./views/leases.js";
+import { Locks } from "./views/locks.js";
+import { Overview, withSamples } from "./views/overview.js";
+import { Usage } from "./views/usage.js";
+
+const SECTIONS = [
+  { title: "Overview", views: ["overview"], View: Overview },
+  { title: "Keys", views: ["keys", "key"], View: Keys },
+  { title: "Usage", views: ["usage"], View: Usage },
+  { title: "Leases", views: ["leases"], View: Leases },
+  { title: "Locks", views: ["locks"], View: Locks },
+  { title: "Users", views: ["users"], View: Access },
+];
+
+function useRoute() {
+  const [hash, setHash] = useState(location.hash);
+  useLayoutEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
+  return parseLink(hash);
+}
+
+function ThemeSwitch() {
+  const system = matchMedia("(prefers-color-scheme: dark)");
+  const [chosen, setChosen] = useState(localStorage.getItem("theme"));
+  const [isSystemDark, setSystemDark] = useState(system.matches);
+  const theme = chosen ?? (isSystemDark ? "dark" : "light");
+  const other = theme === "dark" ? "light" : "dark";
+  useEffect(() => system.addEventListener("change", (event) => setSystemDark(event.matches)), []);
+  useLayoutEffect(() => {
+    document.documentElement.dataset.theme = theme;
+    dispatchEvent(new Event("theme"));
+  }, [theme]);
+  const choose = () => {
+    localStorage.setItem("theme", other);
+    setChosen(other);
+  };
+  const title = `Use the ${other} theme`;
+  return html`<button class="quiet" title=${title} aria-label=${title} onClick=${choose}><${Icon} name=${other} /></button>`;
+}
+
+function Page({ isLost }) {
+  const route = useRoute();
+  const session = useCall("hello", {}, { keeps: true }).data;
+  const overview = useCall("overview", {}, { reduce: withSamples }).data;
+  const section = SECTIONS.find(({ views }) => views.includes(route.view)) ?? SECTIONS[0];
+  const health = isLost ? { level: "bad", title: "Disconnected" } : overview?.health;
+  useEffect(() => {
+    document.title = `${section.title} · ${health?.title ?? "Connecting"} · kvcluster`;
+  }, [section, health?.title]);
+
+  // The overview doesn't wait for the user's permissions, which can't be read without a quorum.
+  const isReady = session || section.View === Overview;
+  return html`
+    <header class="top">
+      <span class="brand"><img src="static/icon.svg" alt="" width="26" height="26" />kvcluster</span>
+      <nav aria-label="Sections">
+        ${SECTIONS.map((each) => html`
+          <a href=${link(each.views[0])} aria-current=${each === section ? "page" : undefined}>
+            <${Icon} name=${each.views[0]} />${each.title}
+          </a>`)}
+      </nav>
+      <div class="session">
+        <span role="status">${health && html`<span class="badge dot ${health.level}">${health.title}</span>`}</span>
+        ${session?.user && html`<span class="badge user">${session.user}</span>`}
+        ${session && html`<span class="badge">${session.can_write ? "Can write" : "Read-only"}</span>`}
+        <${ThemeSwitch} />
+      </div>
+    </header>
+    <main class=${isLost ? "stale" : ""}>
+      ${isLost && html`
+        <${Notice} level="bad">
+          The connection to <code>kvctl ui</code> is lost. If you have started it again, open its new address.
+        <//>`}
+      ${isReady
+        ? html`<${section.View} route=${route} session=${session} overview=${overview} />`
+        : html`<${Loading} />`}
+    </main>`;
+}
+
+function App() {
+  const { count, isLost } = useConnection();
+  return count || isLost ? html`<${Page} isLost=${isLost} />` : html`<${Loading} />`;
+}
+
+connect();
+render(html`<${App} />`, document.getElementById("app"));

@@ -1,0 +1,49 @@
+// Small parts that several views share.
+import { foldersOf, label, link } from "../format.js";
+import { html, useLayoutEffect, useRef } from "../preact.js";
+
+export const KeyLink = ({ name }) => html`<a class="mono" href=${link("key", name)}>${label(name)}</a>`;
+
+export const LeaseLink = ({ id }) => html`<a class="mono" href=${link("leases", id)}>${id}</a>`;
+
+/** A key or prefix, in which each folder links to `view`. */
+export function Path({ name, view }) {
+  const folders = foldersOf(name);
+  const part = (folder, index) => label(folder.slice(folders[index - 1]?.length));
+  const links = folders.map((folder, index) => html`<a href=${link(view, folder)}>${part(folder, index)}</a>`);
+  return html`<span class="path mono">${links}${part(name, folders.length)}</span>`;
+}
+
+/** Buttons of which one is chosen.  `options` maps values to their titles. */
+export const Choice = ({ title, options, value, onChange }) => html`
+  <span class="choice" role="group" aria-label=${title}>
+    ${Object.entries(options).map(([each, text]) => html`
+      <button type="button" aria-pressed=${each === value} onClick=${() => onChange(each)}>${text}</button>`)}
+  </span>`;
+
+export const Checkbox = ({ isChecked, onChange, children }) => html`
+  <label class="checkbox">
+    <input type="checkbox" checked=${isChecked} onChange=${(event) => onChange(event.target.checked)} />${children}
+  </label>`;
+
+/** Titles that end with a space belong to numbers, and are aligned to the right. */
+export const Table = ({ columns, children }) => html`
+  <div class="scrolls">
+    <table>
+      <thead><tr>${columns.map((title) => html`<th class=${title.endsWith(" ") ? "number" : ""}>${title}</th>`)}</tr></thead>
+      <tbody>${children}</tbody>
+    </table>
+  </div>`;
+
+export const Card = ({ title, tools, children }) => html`
+  <section class="card" aria-label=${title}><header><h2>${title}</h2>${tools}</header>${children}</section>`;
+
+export function Dialog({ title, onClose, children }) {
+  const dialog = useRef();
+  useLayoutEffect(() => {
+    const opener = document.activeElement;
+    dialog.current.showModal();
+    return () => setTimeout(() => opener.focus());
+  }, []);
+  return html`<dialog ref=${dialog} aria-label=${title} onClose=${onClose}><h2>${title}</h2>${children}</dialog>`;
+}

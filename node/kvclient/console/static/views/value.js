@@ -1,0 +1,51 @@
+// A key's value at one revision, in the form that the user chooses.
+import { ask, useCall } from "../api.js";
+import { label, toBytes } from "../format.js";
+import { Code } from "../parts/code.js";
+import { Checkbox, Choice } from "../parts/controls.js";
+import { Empty, Notice, Result } from "../parts/states.js";
+import { html, useState } from "../preact.js";
+
+const FORMS = { yaml: "YAML", json: "JSON", text: "Text", hex: "Hex" };
+
+async function download(name, revision, reveals) {
+  const { base64 } = await ask("raw", { key: name, revision, reveals });
+  const href = URL.createObjectURL(new Blob([toBytes(atob(base64))], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href, download: label(name.split("/").at(-1)) || "value" }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
+export const SecretNotice = ({ reveals, onReveal }) => html`
+  <${Notice} level="warning" action=${html`<button onClick=${() => onReveal(!reveals)}>${reveals ? "Mask" : "Reveal"}</button>`}>
+    This is a Kubernetes Secret. Its data is ${reveals ? "visible" : "masked"}.
+  <//>`;
+
+export function Value({ name, revision, reveals, onReveal }) {
+  const [view, setView] = useState({});
+  const [failure, setFailure] = useState("");
+  const call = useCall("value", { key: name, revision, reveals, ...view }, { keeps: true });
+  const set = (option) => (chosen) => setView({ ...view, [option]: chosen });
+  const save = () => download(name, revision, reveals).then(() => setFailure(""), (error) => setFailure(error.message));
+
+  const body = (value) => html`
+    <div class="tools bar">
+      <${Choice} title="Form" options=${Object.fromEntries(value.forms.map((form) => [form, FORMS[form]]))}
+        value=${value.form} onChange=${set("form")} />
+      ${value.kind && html`<span class="badge accent">${value.kind}</span>`}
+      ${value.has_managed_fields && html`
+        <${Checkbox} isChecked=${!!view.has_managed_fields} onChange=${set("has_managed_fields")}>Managed fields<//>`}
+      ${!value.is_masked && html`<button class="last" onClick=${save}>Download</button>`}
+    </div>
+    ${failure && html`<${Notice} level="bad">${failure}<//>`}
+    ${value.is_secret && html`<${SecretNotice} reveals=${reveals} onReveal=${onReveal} />`}
+    ${value.encrypted_with && html`
+      <${Notice}>The Kubernetes API server has encrypted this value with ${value.encrypted_with}.<//>`}
+    ${value.is_cut && html`
+      <${Notice} action=${html`<button onClick=${() => set("is_whole")(true)}>Show all</button>`}>
+        This is only the start of a long value.
+      <//>`}
+    ${value.text
+      ? html`<${Code} text=${value.text} form=${value.form} />`
+      : html`<${Empty} icon="value" title="The value is empty" />`}`;
+  return html`<${Result} call=${call}>${body}<//>`;
+}
