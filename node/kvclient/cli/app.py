@@ -350,6 +350,7 @@ _COMMANDS: Final = {
     "snapshot": ("snapshot:snapshot", "Save, check and restore snapshots."),
     "state": ("dump:state", "Print the state in a member's data directory."),
     "txn": ("txn:txn", "Run a transaction: compare, then run one of two lists of requests."),
+    "ui": ("ui:ui", "Serve a console for the browser."),
     "user": ("user:user", "Manage users, their passwords and roles."),
     "version": ("maintenance:version", "Print the version."),
     "watch": ("watch:watch", "Print changes to keys as they happen."),
