@@ -204,6 +204,9 @@ class NodeConfig:
         "How long all members must have run and been connected before the cluster's feature level may rise. "
         "Until it rises, an upgrade can be rolled back.",
     )
+    wait_for_fill: bool = flag(
+        "false", "In a new cluster, refuse to read and write keys until `kvctl migrate` has filled it."
+    )
     corrupt_check_time_s: float = flag(
         "0s", "How often the leader compares the data of all members. 0 means never."
     )
