@@ -12,13 +12,16 @@ from google.protobuf.message import Message
 from kvnode.api.answer_line import AnswerLine
 from kvnode.api.errors import LearnerNotSupportedError
 from kvnode.api.port import Call, UnaryCall, UnaryHandler
+from kvnode.apply.following import FillingError
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError, InvalidTokenError, UserEmptyError
 from kvnode.base.turn import Turn
 from kvnode.mvcc.records import varint
 from kvnode.pb.rpc_pb2 import PutResponse, ResponseHeader
+from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import NoLeaderError, StoppedError
 from kvnode.server.unexpected import refusal_for
+from kvnode.status import KvError
 
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
@@ -73,6 +76,7 @@ class Gate:
         self._encoded_of = (0, 0)
         self._turn = Turn()
         self._common_name_is_user = member.config.client_cert_auth
+        self._waits_for_fill = member.config.wait_for_fill
 
     def check_service(self, call: Call, *, allowed_on_learner: bool = False) -> None:
         """Raise ``KvError`` if this member can't answer the call."""
@@ -82,6 +86,30 @@ class Gate:
         # Check the leader first: there almost always is one, and reading metadata costs more.
         if member.consensus.node.leader_id == 0 and call.metadata.get("hasleader") == "true":
             raise NoLeaderError
+
+    def check_filled(self) -> None:
+        """Raise ``FillingError`` if the data from the cluster's source is incomplete."""
+        following = self.member.applier.following
+        if following.is_filling or (self._waits_for_fill and following.is_empty):
+            raise FillingError
+
+    def linearizable(self, done: Callable[[KvError | None], None]) -> None:
+        """Call ``done(None)`` once this member has all finished writes, including those of a source."""
+        member = self.member
+        if member.applier.following.is_on:
+            member.passing.linearizable(done)
+        else:
+            member.consensus.linearizable(done)
+
+    async def confirm_linearizable(self) -> None:
+        """Like ``linearizable``, for coroutines; raises ``KvError``."""
+        if self.member.applier.following.is_on:
+            confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self.linearizable(resolver(confirmed))
+            await confirmed
+        else:
+            await self.member.consensus.confirm_linearizable()
+        self.check_filled()
 
     def caller(self, call: Call) -> Caller | None:
         """Return the user who makes a call; None while auth is off.

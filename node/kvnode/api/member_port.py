@@ -18,7 +18,9 @@ from kvnode.config.node import NodeConfig
 from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.cluster.leadership import Leadership
+from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.cluster.reconfiguration import Reconfiguration
+from kvnode.server.follow.passing import Passing
 from kvnode.server.leases import Leases
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.stats import MemberStats
@@ -102,6 +104,9 @@ class StatePort(Protocol):
     @property
     def db_size_in_use_bytes(self) -> int: ...
 
+    @property
+    def quota_bytes(self) -> int | None: ...
+
     async def defragment(self) -> None: ...
 
     async def hash_state(self) -> int:
@@ -122,6 +127,9 @@ class MemberPort(Protocol):
     stats: MemberStats
     memory: MemoryBudget
     leases: Leases
+    #: Only for a cluster that follows, or is about to.
+    passing: Passing
+    leveling: Leveling
     reconfiguration: Reconfiguration
     leadership: Leadership
     snapshots: Snapshots

@@ -12,6 +12,7 @@ from kvnode.api.probes import Probes
 from kvnode.api.services.auth import AuthService
 from kvnode.api.services.cluster import ClusterService
 from kvnode.api.services.election import ElectionService
+from kvnode.api.services.follow import FollowService
 from kvnode.api.services.health import HealthService
 from kvnode.api.services.kv import KvService
 from kvnode.api.services.lease import LeaseService
@@ -50,6 +51,7 @@ class Services:
             *MaintenanceService(gate, self._streams).methods(),
             *AuthService(gate, self._passwords).methods(),
             *HealthService(gate, self._streams).methods(),
+            *FollowService(gate, self._streams).methods(),
             *LockService(gate, queueing).methods(),
             *ElectionService(gate, self._streams, queueing).methods(),
         )

@@ -51,15 +51,23 @@ class Streams:
         self._leader_changed()
 
     def guarded(
-        self, handler: StreamHandler, *, allowed_on_learner: bool = False, is_finite: bool = False
+        self,
+        handler: StreamHandler,
+        *,
+        allowed_on_learner: bool = False,
+        is_finite: bool = False,
+        needs_data: bool = True,
     ) -> StreamHandler:
         """Add the checks that all streams share to a handler, and let ``Streams`` end it.
 
-        A stopping member finishes a stream that ``is_finite``, such as a list.
+        A stopping member finishes a stream that ``is_finite``, such as a list.  One that ``needs_data`` is
+        refused while the cluster is being filled.
         """
 
         async def serve(call: StreamCall) -> None:
             self._check(call, allowed_on_learner=allowed_on_learner, is_finite=is_finite)
+            if needs_data:
+                self._gate.check_filled()
             task = asyncio.current_task()
             assert task is not None
             self._open[task] = call.metadata.get("hasleader") == "true"

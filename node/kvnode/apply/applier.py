@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from google.protobuf.message import Message
 
-from kvnode.apply.auth_commands import AuthCommands, AuthEvent
+from kvnode.apply.auth_commands import CHANGING_USERS, AuthCommands, AuthEvent
 from kvnode.apply.checks import (
     UNLIMITED_OPS,
     check_delete_range,
@@ -31,12 +31,14 @@ from kvnode.apply.commands import (
     decode_lease_ids,
     parse,
 )
+from kvnode.apply.copying import Copying
 from kvnode.apply.errors import (
     CorruptClusterError,
     MalformedCommandError,
     NoSpaceError,
     ResponseTooLargeError,
 )
+from kvnode.apply.following import Following, FollowingError
 from kvnode.apply.levels import COMMAND_LEVELS, ClusterLevel, LevelTooLowError
 from kvnode.apply.permissions import Permissions
 from kvnode.apply.position import read_applied
@@ -168,6 +170,8 @@ class Applier:
             self.lessor = Lessor.open(engine, self.store.leases)
             self._cluster = ClusterCommands(engine, self.store, self.features)
             self.auth = AuthStore.open(engine)
+            copying = Copying(self.store, self.lessor, self._replace_users)
+            self.following = Following(self.store, self.lessor, self.auth, self._cluster, copying)
             applied = read_applied(engine)
         except _FATAL:
             raise
@@ -190,6 +194,10 @@ class Applier:
         self._step_until_s = 0.0
         self._is_late = False
         self._response_room_bytes = 0
+        #: Whether the open batch has a FOLLOW command.
+        self._has_followed = False
+        #: Whether FOLLOW commands were applied.  ``State`` resets it.
+        self.is_follow_news = False
         self.is_local = is_local
         self._member_id = member_id
         self._writer = KeyWriter(self.store, self.lessor)
@@ -202,6 +210,7 @@ class Applier:
             CommandKind.LEASE_REVOKE: self._lease_revoke,
             CommandKind.LEASE_REVOKE_MANY: self._lease_revoke_many,
             CommandKind.LEASE_CHECKPOINT: self._lease_checkpoint,
+            CommandKind.FOLLOW: self._follow,
         }
         self._handlers.update(self._cluster.handlers())
         self._auth_commands = AuthCommands(
@@ -285,6 +294,9 @@ class Applier:
         else:
             self.engine.write(batch, sync=sync)
         store.end()
+        if self._has_followed:
+            self._has_followed = False
+            self.following.end()
         self.applied_index, self.applied_term = index, term
         if self._cluster.membership_changed:
             self.conf_state = self.membership.conf_state
@@ -407,7 +419,7 @@ class Applier:
     # or returns a KvError.  It builds a response only if ``wants_answer``.
 
     def _put(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt or self._cluster.has_no_space:
+        if self._cluster.refuses_writes or self._cluster.has_no_space:
             return self._alarm_error()
         response = PutResponse() if wants_answer else None
         key, value_at = read_put(payload)
@@ -426,7 +438,7 @@ class Applier:
         return response
 
     def _delete_range(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt:
+        if self._cluster.refuses_writes:
             return self._alarm_error()
         request = parse(DeleteRangeRequest, payload)
         check_delete_range(request)
@@ -439,7 +451,7 @@ class Applier:
         return response
 
     def _txn(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt:
+        if self._cluster.refuses_writes:
             return self._alarm_error()
         key, mod_revision, value = read_update(payload)
         if (
@@ -516,13 +528,13 @@ class Applier:
         return response if reader.room_bytes >= 0 else ResponseTooLargeError()
 
     def _compact(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt:
+        if self._cluster.refuses_writes:
             return self._alarm_error()
         self.store.compact(parse(CompactionRequest, payload).revision)
         return CompactionResponse(header=self._header()) if wants_answer else None
 
     def _lease_grant(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt or self._cluster.has_no_space:
+        if self._cluster.refuses_writes or self._cluster.has_no_space:
             return self._alarm_error()
         request = parse(LeaseGrantRequest, payload)
         lease = self.lessor.grant(request.ID, request.TTL, self._batch)
@@ -534,7 +546,7 @@ class Applier:
         )
 
     def _lease_revoke(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt:
+        if self._cluster.refuses_writes:
             return self._alarm_error()
         lease_id = parse(LeaseRevokeRequest, payload).ID
         if lease_id not in self.lessor:
@@ -542,7 +554,7 @@ class Applier:
         return self._in_steps(self._revoke_steps([lease_id], wants_answer))
 
     def _lease_revoke_many(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        if self._cluster.is_corrupt:
+        if self._cluster.refuses_writes:
             return self._alarm_error()
         return self._in_steps(self._revoke_steps(decode_lease_ids(payload), wants_answer))
 
@@ -565,10 +577,18 @@ class Applier:
             self.lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._batch)
         return LeaseCheckpointResponse(header=self._header()) if wants_answer else None
 
+    def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        self._has_followed = self.is_follow_news = True
+        return self._in_steps(self.following.steps(payload, self._batch))
+
+    def _replace_users(self, source: AuthStore) -> None:
+        self._auth_commands.replace(source)
+
     def _gate(
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
     ) -> Callable[[bytes, bool], ApplyResult | None]:
-        return partial(self._if_allowed, kind, handler) if kind in COMMAND_LEVELS else handler
+        is_gated = kind in COMMAND_LEVELS or kind in CHANGING_USERS
+        return partial(self._if_allowed, kind, handler) if is_gated else handler
 
     def _if_allowed(
         self,
@@ -577,6 +597,8 @@ class Applier:
         payload: bytes,
         wants_answer: bool,
     ) -> ApplyResult | None:
+        if self._cluster.is_following and kind in CHANGING_USERS:
+            return FollowingError()
         return handler(payload, wants_answer) if self.features.allows(kind) else LevelTooLowError()
 
     def _header(self) -> ResponseHeader:
@@ -593,7 +615,9 @@ class Applier:
         return not self._cluster.is_corrupt and self._member_id in self.alarms.corrupt_members
 
     def _alarm_error(self) -> KvError:
-        return CorruptClusterError() if self._cluster.is_corrupt else NoSpaceError()
+        if self._cluster.is_corrupt:
+            return CorruptClusterError()
+        return FollowingError() if self._cluster.is_following else NoSpaceError()
 
 
 def _is_never_local(request_id: int) -> bool:

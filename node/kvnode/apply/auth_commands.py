@@ -6,7 +6,7 @@ expire by its own clock.
 
 import base64
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, TypeAlias, cast
+from typing import Final, NamedTuple, TypeAlias, cast
 
 from google.protobuf.message import Message
 
@@ -26,10 +26,15 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.status import KvError
 from kvnode.storage.engine import WriteBatch
 
-__all__ = ["AuthCommands", "AuthDisabled", "AuthEvent", "TokenAssigned", "UserInvalidated"]
+__all__ = ["CHANGING_USERS", "AuthCommands", "AuthDisabled", "AuthEvent", "TokenAssigned", "UserInvalidated"]
 
 _Result: TypeAlias = Message | KvError | None
 _Handler: TypeAlias = Callable[[bytes, bool], _Result]
+
+#: The kinds of commands that change users and roles, or turn auth on or off.
+CHANGING_USERS: Final = frozenset(
+    kind for kind in CommandKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_"))
+)
 
 
 class TokenAssigned(NamedTuple):
@@ -114,7 +119,7 @@ class AuthCommands:
                 caller, parse(pb.LeaseRevokeRequest, payload).ID
             ),
         }
-        for kind in (*admin, CommandKind.COMPACT, CommandKind.ALARM):
+        for kind in (*admin, CommandKind.COMPACT, CommandKind.ALARM, CommandKind.FOLLOW):
             self._checks[kind] = self._check_root
         ungated: dict[int, _Handler] = handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
         #: The handlers without permission checks.
@@ -129,6 +134,20 @@ class AuthCommands:
         """Write into ``batch`` from now on, and clear the previous batch's events."""
         self._batch = batch
         self.events = []
+
+    def replace(self, source: AuthStore) -> None:
+        """Take the users and roles of a source that this cluster follows."""
+        auth = self._auth
+        for name in auth.user_names():
+            old, new = auth.user(name), source.user(name)
+            if old is None or new is None or old.password_hash != new.password_hash:
+                self.events.append(UserInvalidated(name, is_deleted=new is None))
+        if source.is_enabled:
+            self._guard()
+        elif auth.is_enabled:
+            self._handlers.update(self._unguarded)
+            self.events.append(AuthDisabled())
+        auth.replace(source, self._writes)
 
     # Permission checks.
 

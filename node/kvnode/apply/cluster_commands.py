@@ -79,6 +79,10 @@ class ClusterCommands:
         self.has_no_space = False
         #: Whether no majority is known to have the right data, so that all writes are refused.
         self.is_corrupt = False
+        #: Whether only FOLLOW commands may change keys, leases and users.
+        self.is_following = False
+        #: Either of the two.
+        self.refuses_writes = False
         #: What has changed since ``begin``.
         self.membership_changed = False
         self.alarms_changed = False
@@ -97,6 +101,10 @@ class ClusterCommands:
         """Write into ``batch`` from now on."""
         self._writes = batch
         self.membership_changed = self.alarms_changed = False
+
+    def set_following(self, *, is_on: bool) -> None:
+        self.is_following = is_on
+        self._update_alarm_flags()
 
     def _alarm(self, payload: bytes, wants_answer: bool) -> _Result | None:
         request = parse(AlarmRequest, payload)
@@ -189,3 +197,4 @@ class ClusterCommands:
             self.is_corrupt = UNKNOWN_MEMBER in corrupt or 2 * len(voters - corrupt) <= len(voters)
         else:
             self.is_corrupt = False
+        self.refuses_writes = self.is_corrupt or self.is_following

@@ -77,6 +77,8 @@ class CommandKind(IntEnum):
     """The version that all members support, as the leader found out (see ``cluster_version``)"""
     FEATURE_LEVEL = 13
     """A new feature level of the cluster, and the members that understand it (see ``levels``)"""
+    FOLLOW = 14
+    """FollowRequest (see ``following``)"""
     AS_USER = 20
     """Another command on behalf of a user, whose permissions are checked at apply (see ``encode_as_user``)"""
     AUTH_ENABLE = 21

@@ -14,6 +14,7 @@ import struct
 from collections.abc import Collection
 from typing import Final
 
+from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import ApplyError, MalformedCommandError
 from kvnode.status import StatusCode
 from kvnode.storage.engine import ReadView, WriteBatch
@@ -30,10 +31,10 @@ __all__ = [
 ]
 
 #: The highest level that this program understands.  Version 0.1.0 has level 0.
-#: Level 1 adds only the FEATURE_LEVEL command.
+#: Level 1 adds the commands FEATURE_LEVEL and FOLLOW.
 FEATURE_LEVEL: Final = 1
 #: The level of each kind of command that needs more than level 0.
-COMMAND_LEVELS: Final[dict[int, int]] = {}
+COMMAND_LEVELS: Final[dict[int, int]] = {CommandKind.FOLLOW: 1}
 
 _LEVEL_KEY: Final = meta_key("feature_level")
 

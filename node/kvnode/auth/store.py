@@ -225,6 +225,21 @@ class AuthStore:
         self._changed(batch)
         return True
 
+    def replace(self, source: "AuthStore", batch: WriteBatch) -> None:
+        """Become a copy of ``source``."""
+        for key in (*map(user_key, self._users), *map(role_key, self._roles), ENABLED_KEY):
+            batch.delete(key)
+        self._users, self._roles = {}, {}
+        for user in source._users.values():
+            self._put_user(user, batch)
+        for role in source._roles.values():
+            self._put_role(role, batch)
+        self.is_enabled = source.is_enabled
+        if source.is_enabled:
+            batch.put(ENABLED_KEY, b"\1")
+        self.revision = source.revision - 1
+        self._changed(batch)
+
     def add_user(self, user: User, batch: WriteBatch) -> None:
         """Add a user.
 

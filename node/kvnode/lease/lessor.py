@@ -125,6 +125,10 @@ class Lessor:
     def get(self, lease_id: int) -> Lease | None:
         return self._leases.get(lease_id)
 
+    def ids(self) -> list[int]:
+        """The IDs of all leases, in any order."""
+        return list(self._leases)
+
     def leases(self) -> list[int]:
         """The IDs of all leases: on the leader the next to expire first, on other members sorted."""
         return finish(self.leases_in_steps())
@@ -195,6 +199,9 @@ class Lessor:
         lease = self._leases.get(lease_id)
         if lease is not None:
             lease.keys.discard(key)
+
+    def detach_all(self, lease_id: int) -> None:
+        self._leases[lease_id].keys.clear()
 
     def checkpoint(self, lease_id: int, remaining_s: int, batch: WriteBatch) -> None:
         """Store a lease's remaining time (0 after a renewal) for the next leader.  Ignores unknown leases."""

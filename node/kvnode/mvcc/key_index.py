@@ -143,6 +143,27 @@ class KeyIndex:
         self._record_flip(main, key, -1)
         return previous
 
+    def adopt(self, key: bytes, main: int, packed: int, create_revision: int, version: int) -> None:
+        """Record a change from a snapshot, in which the key's earlier changes may be missing."""
+        if not packed & 1:
+            if self.put(key, main, packed)[:2] == (create_revision, version):
+                return
+            entry = self._histories.get(key)
+            if entry is not None:
+                entry[0] = version
+                entry[1] = create_revision
+            elif KeyBlocks.can_hold((packed, create_revision, version)):
+                self._live.replace(key, (packed, create_revision, version))
+            else:
+                self._histories[key] = _history([version, create_revision, packed])
+        elif self.latest(key):
+            self.delete(key, main, packed)
+        elif key in self._histories:
+            self._append(key, self._histories[key], packed)
+        else:
+            self._histories[key] = _history([0, 0, packed])
+            self._dead.add(key)
+
     # Reads at the current revision.
 
     def latest(self, key: bytes) -> int:

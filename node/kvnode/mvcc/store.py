@@ -35,7 +35,7 @@ from kvnode.mvcc.records import (
     parse_record,
     value_offset,
 )
-from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, is_tombstone, key_of, parse_key
+from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, is_tombstone, key_of, pack, parse_key
 from kvnode.mvcc.rolling import RollingHash
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.raft.types import Index, Term
@@ -314,6 +314,38 @@ class Store:
         self._unsaved_bytes += size + RECORD_COST_BYTES
         self._changes.append(Change(key, packed, record, previous))
         if self.leases:
+            self.leases.pop(key, None)
+
+    def move_to(self, main: int, sub: int) -> None:
+        """Give the next change a later revision than it would get, as in a snapshot with gaps."""
+        self._main = main
+        self._sub = sub
+
+    def adopt(self, pair: KeyValue, *, is_deletion: bool) -> None:
+        """Add a snapshot's record to the open transaction.  It keeps its version and creation revision."""
+        main, sub, key, value = self._main, self._sub, pair.key, pair.value
+        self._sub = sub + 1
+        packed = pack(main, sub, is_deletion)
+        db_key = key_of(packed)
+        self.index.adopt(key, main, packed, pair.create_revision, pair.version)
+        lease = 0 if is_deletion else pair.lease
+        if is_deletion:
+            record = encode_tombstone(key)
+        else:
+            record = encode_record(key, pair.create_revision, main, pair.version, value, lease)
+        if is_deletion or len(value) < LARGE_BYTES:
+            self._put_record(db_key, record)
+            self._unsaved_bytes += len(record) + RECORD_COST_BYTES
+        else:
+            at = value_offset(record, value, lease)
+            self._unsaved_bytes += self._put_value(db_key, record, value, at) + RECORD_COST_BYTES
+        self._young[packed] = record
+        self._young_bytes += len(record)
+        self.retained_bytes += len(record) + len(db_key)
+        self._changes.append(Change(key, packed, record, 0))
+        if lease:
+            self.leases[key] = lease
+        else:
             self.leases.pop(key, None)
 
     def pause(self) -> None:

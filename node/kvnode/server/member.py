@@ -30,6 +30,7 @@ from kvnode.server.core.reactions import Reactions
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.state import State
 from kvnode.server.errors import ExitCode, StartError
+from kvnode.server.follow.passing import Passing
 from kvnode.server.jobs import Jobs
 from kvnode.server.leases import Leases
 from kvnode.server.memory import MemoryBudget
@@ -104,6 +105,8 @@ class Member:
         peer_side.calls, peer_side.snapshots = calls, self.snapshots
 
         self.leases = Leases(config, consensus, state, calls, stats)
+        self.passing = Passing(config, consensus, state, self.leases, memory.writes_bytes)
+        self.leveling = Leveling(consensus, state, transport, config.feature_level_delay_s)
         self.leadership = Leadership(config, consensus, state, transport, self.leases)
         self.reconfiguration = Reconfiguration(
             config, consensus, state, transport, calls, self.leadership, stats
@@ -195,9 +198,7 @@ class Member:
                 removed=self._removed,
                 compacted=self._compaction.start,
                 over_quota=self._quota_compaction.over_quota,
-                raise_level=Leveling(
-                    consensus, self.state, self._transport, self.config.feature_level_delay_s
-                ).raise_level,
+                raise_level=self.leveling.raise_level,
                 send_snapshot=self.snapshots.send,
                 snapshot_installed=self.snapshots.installed,
             ),
@@ -318,6 +319,7 @@ class Member:
             await self.leadership.hand_over()
             proposals.stop()
             await wait_until(lambda: not len(proposals), DRAIN_S)
+        await self.passing.close()
         await self._jobs.close()
         await self.snapshots.cancel()
         consensus.stop()

@@ -258,6 +258,7 @@ class KvService:
                 self._gate.release(charged_bytes)
             if error is None:
                 try:
+                    self._gate.check_filled()
                     response = execute()
                     if response is None:
                         return
@@ -273,7 +274,7 @@ class KvService:
         if is_serializable:
             answer(None)
         else:
-            self._member.consensus.linearizable(answer)
+            self._gate.linearizable(answer)
 
     def _read_later(self, payload: bytes, call: UnaryCall, execute: Callable[[], bytes | None]) -> None:
         """Read again once there is room for a large answer."""

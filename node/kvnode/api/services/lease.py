@@ -107,7 +107,8 @@ class LeaseService:
                 response.TTL = outcome
                 call.reply(response.SerializeToString())
 
-        gate.member.leases.renew(request.ID, done)
+        member = gate.member
+        (member.passing if member.applier.following.is_on else member.leases).renew(request.ID, done)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest, call: Call) -> LeaseTimeToLiveResponse:
         """Return the remaining time of a lease; TTL -1 means that there is no such lease.
@@ -119,7 +120,9 @@ class LeaseService:
         auth_revision = member.applier.auth.revision
         if request.keys:
             member.applier.permissions.check_lease_read(asker, [request.ID])
-        response = await member.leases.time_to_live(request.ID, request.keys)
+        self._gate.check_filled()
+        leases = member.passing if member.applier.following.is_on else member.leases
+        response = await leases.time_to_live(request.ID, request.keys)
         auth = member.applier.auth
         if request.keys and auth.is_enabled:
             if auth.revision != auth_revision:
@@ -134,6 +137,9 @@ class LeaseService:
 
         As in etcd, callers must be allowed to read all keys of all these leases.
         """
+        self._gate.check_filled()
+        if self._member.applier.following.is_on and (listed := await self._member.passing.leases()):
+            return listed
         # One at a time, because each list takes milliseconds in a turn of the event loop.
         async with self._listing:
             return await self._list(self._gate.caller(call))

@@ -175,7 +175,7 @@ class Queueing:
 
     async def _read(self, request: RangeRequest, call: Call, check: Callable[[], None]) -> RangeResponse:
         check_range(request)
-        await self._member.consensus.confirm_linearizable()
+        await self._gate.confirm_linearizable()
         if request.range_end:
             # One round confirms thousands of reads, and each may sort a thousand keys.
             await self._turn.next()

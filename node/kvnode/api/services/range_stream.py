@@ -62,7 +62,7 @@ class RangeStreams:
             self._gate.check_service(call, allowed_on_learner=request.serializable)
             _check(request)
             if not request.serializable:
-                await self._member.consensus.confirm_linearizable()
+                await self._gate.confirm_linearizable()
             applier = self._member.applier
             caller = self._gate.reader(call)
             if caller is not None:

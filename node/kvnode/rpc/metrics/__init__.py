@@ -12,6 +12,7 @@ from kvnode.config.settings import MetricsDetail
 from kvnode.rpc.metrics.audit import audit_metrics
 from kvnode.rpc.metrics.calls import call_metrics
 from kvnode.rpc.metrics.disk import disk_metrics
+from kvnode.rpc.metrics.follow import follow_metrics
 from kvnode.rpc.metrics.memory import memory_metrics
 from kvnode.rpc.metrics.network import network_metrics
 from kvnode.rpc.metrics.process import process_metrics
@@ -31,6 +32,7 @@ class Metrics:
         self._parts: tuple[Callable[[], Iterable[Family]], ...] = (
             lambda: server_metrics(member, services.probes),
             lambda: store_metrics(member, services),
+            lambda: follow_metrics(member),
             lambda: disk_metrics(member.stats),
             lambda: memory_metrics(member.memory),
             lambda: network_metrics(member, rpc),

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from math import ceil
 
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.levels import FEATURE_LEVEL, LevelTooLowError, encode_level
+from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, LevelTooLowError, encode_level
 from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.state import State
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError
@@ -30,9 +31,20 @@ class Leveling:
         self._loop = asyncio.get_running_loop()
         self._started_s = self._loop.time()
 
-    def raise_level(self, level: int, done: Callable[[KvError | None], None]) -> None:
+    async def allow_in_empty_cluster(self, kind: CommandKind) -> None:
+        """Raise the level for a command without the delay: a cluster without data needs no way back.
+
+        Raises:
+            KvError: A member is not connected, or too old.
+        """
+        if not self._state.applier.features.allows(kind):
+            raised: asyncio.Future[None] = self._loop.create_future()
+            self.raise_level(COMMAND_LEVELS[kind], resolver(raised), waits=False)
+            await raised
+
+    def raise_level(self, level: int, done: Callable[[KvError | None], None], *, waits: bool = True) -> None:
         """Raise the level if every member, learners included, understands it and has run for long enough."""
-        if obstacle := self._obstacle(level):
+        if obstacle := self._obstacle(level, waits=waits):
             done(LevelTooLowError(f"this request needs feature level {level}, but {obstacle}"))
             return
         log.warning("raising the cluster's feature level to %d; older versions can't be members then", level)
@@ -42,7 +54,7 @@ class Leveling:
             lambda outcome: done(outcome if isinstance(outcome, KvError) else None),
         )
 
-    def _obstacle(self, level: int) -> str:
+    def _obstacle(self, level: int, *, waits: bool) -> str:
         newest_s = self._started_s
         for record in self._state.applier.membership.members.values():
             understood: int | None = FEATURE_LEVEL
@@ -58,7 +70,7 @@ class Leveling:
                 return f"member {name} has level {understood}; upgrade it first"
             newest_s = max(newest_s, since_s)
         left_s = newest_s + self._delay_s - self._loop.time()
-        if left_s <= 0:
+        if left_s <= 0 or not waits:
             return ""
         return (
             f"all members must first run for {self._delay_s:g} s, so that an upgrade can still be rolled "

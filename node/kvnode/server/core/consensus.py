@@ -90,6 +90,9 @@ class Consensus:
         self._leader_callbacks: list[Callable[[], None]] = []
         #: Set while clients should ask another member, because this one's disk has stalled.
         self.refuses_clients = False
+        #: Set while the cluster follows a source.  Gets the arguments of ``propose``, and returns whether it
+        #: has taken the command over.
+        self.divert: Callable[[CommandKind, bytes, Callable[[Any], None], Caller | None], bool] | None = None
         #: Set when this member begins to stop: it refuses linearizable reads then, and soon also writes.
         self.is_stopping = False
 
@@ -165,6 +168,8 @@ class Consensus:
         """
         if self.refuses_clients:
             done(DiskStalledError())
+            return
+        if self.divert is not None and self.divert(kind, payload, done, caller):
             return
         if kind in _GROWING and not self._state.has_room_for(kind, payload):
             self._reactions.over_quota(kind, payload, done, caller)

@@ -29,6 +29,8 @@ BATCH_BYTES = 1 << 20
 STATE_BATCH_BYTES = 4 << 20
 #: Answer this many writes between two looks at the clock.  An answer with a large value takes milliseconds.
 FEW_RESULTS = 8
+#: Added to each lease at a switch, because its renewals had to wait.
+SWITCH_EXTEND_S = 1.0
 
 
 class Replica:
@@ -135,9 +137,17 @@ class Replica:
         remaining time of a lease that was renewed since.  It would end the lease too early, log that time
         after the renewal, or promise another renewal without deleting the logged time.
         """
-        if self._clocks_extend_s is not None and self.applier.applied_term == self.node.term:
-            self.applier.lessor.promote(now_s, self._clocks_extend_s)
+        applier = self.applier
+        extend_s = self._clocks_extend_s
+        if extend_s is not None and applier.applied_term == self.node.term and not applier.following.is_on:
+            applier.lessor.promote(now_s, extend_s)
             self._clocks_extend_s = None
+
+    def stop_lease_clocks(self) -> None:
+        """Leave the expiry of leases to the source.  At the switch, each starts with its whole TTL."""
+        if self.applier.lessor.is_primary:
+            self.applier.lessor.demote()
+            self._clocks_extend_s = SWITCH_EXTEND_S
 
     def is_installing(self, metadata: SnapshotMetadata) -> bool:
         """Return whether the core has accepted this snapshot; its state must then stay until ``restored``."""

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import math
 import time
+from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
@@ -67,6 +68,8 @@ class State:
         self._txn_bytes = replica.applier.store.answer_limit_bytes = txn_bytes
         self.is_learner = False
         self._read_membership()
+        #: Called when FOLLOW commands may have been applied.
+        self.on_followed: Callable[[], None] = _do_nothing
         #: All hashes together take only a few milliseconds of each turn.
         self._hashing = Turn(SHORT_TURN_S)
         #: For work on the state's database that may take long.
@@ -82,12 +85,17 @@ class State:
     def applied(self, batch: AppliedBatch) -> Steps[None]:
         """Tell watches and tokens what was applied, in steps, before any client gets its answer."""
         yield from self.auth_changes.tell(self.applier.auth, batch.auth_events)
-        if batch.fault is None:
-            for revision, changes in batch.changes:
-                yield from self.hub.notify(revision, changes)
-        else:
+        applier = self.applier
+        if batch.fault is not None:
             log.error("%s; the state was read again", batch.fault, exc_info=batch.fault)
             self._follow_store()
+        elif applier.is_follow_news and applier.following.has_filled:
+            self._follow_store()
+        else:
+            for revision, changes in batch.changes:
+                yield from self.hub.notify(revision, changes)
+            if applier.is_follow_news:
+                self._followed()
         if batch.auth_events:
             self.tokens.apply(batch.auth_events)
         if batch.membership_changed:
@@ -105,7 +113,19 @@ class State:
 
     def _follow_store(self) -> None:
         self.applier.store.answer_limit_bytes = self._txn_bytes
+        revision = self.hub.revision
         self.hub.reset(self.applier.store)
+        if self.applier.following.is_filling:
+            # Revisions are missing from a snapshot.  Watches go on once its compaction mark is there.
+            self.hub.revision = revision
+        self._followed()
+
+    def _followed(self) -> None:
+        applier = self.applier
+        applier.is_follow_news = applier.following.has_filled = False
+        if applier.following.is_on:
+            self._replica.stop_lease_clocks()
+        self.on_followed()
 
     def _read_membership(self) -> None:
         record = self.applier.membership.get(self._member_id)
@@ -215,3 +235,7 @@ class State:
         await self._hashing.next()
         while hashing.step(HASH_SLICE):
             await self._hashing.next()
+
+
+def _do_nothing() -> None:
+    pass

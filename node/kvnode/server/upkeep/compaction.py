@@ -123,7 +123,8 @@ class Compaction:
         while True:
             await asyncio.sleep(plan.pause_s)
             target = plan.look(now_s(), self._state.applier.store.current_revision)
-            if target is None or not self._consensus.node.is_leader:
+            # A cluster that follows is compacted with its source.
+            if target is None or not self._consensus.node.is_leader or self._state.applier.following.is_on:
                 continue
             try:
                 request = CompactionRequest(revision=target)

@@ -1,0 +1,115 @@
+"""The Follow service, for the follower and for `kvctl migrate`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final, cast
+
+from kvnode.api.gate import Access, Gate
+from kvnode.api.port import Call, Method, RpcError, StreamCall, StreamMethod, UnaryMethod
+from kvnode.api.streams import Streams, parse
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.following import FollowRefusedError
+from kvnode.pb.follow_pb2 import (
+    FollowRequest,
+    FollowResponse,
+    FollowState,
+    FollowStatusRequest,
+    FollowStatusResponse,
+    RelayRequest,
+    RelayResponse,
+)
+from kvnode.server.follow.relay import Link
+from kvnode.status import StatusCode
+
+__all__ = ["FollowService"]
+
+#: A message to the follower takes no more calls once it has this size.
+MESSAGE_BYTES: Final = 256 << 10
+
+
+class FollowService:
+    """kvcluster.Follow."""
+
+    def __init__(self, gate: Gate, streams: Streams) -> None:
+        self._gate = gate
+        self._member = gate.member
+        self._streams = streams
+
+    def methods(self) -> Sequence[Method]:
+        unary = self._gate.unary
+        relay = self._streams.guarded(self.relay, allowed_on_learner=True, is_finite=True, needs_data=False)
+        return (
+            UnaryMethod(
+                "/kvcluster.Follow/Status", unary(FollowStatusRequest, self.status, access=Access.ANY_USER)
+            ),
+            UnaryMethod("/kvcluster.Follow/Step", unary(FollowRequest, self.step)),
+            StreamMethod("/kvcluster.Follow/Relay", relay, "bidi_stream"),
+        )
+
+    async def status(self, request: FollowStatusRequest, call: Call) -> FollowStatusResponse:
+        await self._member.consensus.confirm_linearizable()
+        applier = self._member.applier
+        response = FollowStatusResponse(
+            state=applier.following.state,
+            auth_revision=applier.auth.revision,
+            is_auth_enabled=applier.auth.is_enabled,
+        )
+        if applier.following.is_on:
+            relay = self._member.passing.relay
+            response.has_follower, response.problem = relay.link is not None, relay.problem
+            response.source_revision, response.lag_s = relay.source_revision, relay.lag_s
+        return response
+
+    async def step(self, request: FollowRequest, call: Call) -> FollowResponse:
+        member, payload = self._member, request.SerializeToString()
+        if member.applier.following.state.phase == FollowState.NONE:
+            await member.consensus.confirm_linearizable()
+        if member.applier.following.state.phase == FollowState.NONE:
+            # A step that is refused anyway must not raise the feature level.
+            if request.step != FollowRequest.ATTACH:
+                raise FollowRefusedError("this cluster follows no source")
+            member.applier.following.check_empty()
+            await member.leveling.allow_in_empty_cluster(CommandKind.FOLLOW)
+        if request.data and member.applier.following.is_filling:
+            quota_bytes = member.state.quota_bytes
+            if quota_bytes is not None and member.applier.store.retained_bytes > quota_bytes:
+                text = f"the source's data doesn't fit into the quota of {quota_bytes} bytes"
+                raise RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text} (--quota-backend-bytes)")
+        caller = self._gate.caller(call)
+        return cast(
+            FollowResponse, await member.consensus.propose_and_wait(CommandKind.FOLLOW, payload, caller)
+        )
+
+    async def relay(self, call: StreamCall) -> None:
+        """Send calls, and take answers and reports, until the follower leaves or the member stops."""
+        self._gate.admit(call, Access.ROOT)
+        member, passing = self._member, self._member.passing
+        was_admitted = member.applier.auth.is_enabled
+        link = passing.relay.open()
+        sending = asyncio.create_task(_send(link, call))
+        try:
+            async for payload in call:
+                if member.applier.auth.is_enabled and not was_admitted:
+                    self._gate.admit(call, Access.ROOT)
+                    was_admitted = True
+                passing.relay.take(link, parse(RelayRequest, payload))
+                if not link.answers and (link.is_leaving or (self._gate.is_stopping and passing.is_idle)):
+                    return
+        finally:
+            passing.relay.close(link)
+            sending.cancel()
+
+
+async def _send(link: Link, call: StreamCall) -> None:
+    while True:
+        await link.has_unsent.wait()
+        message, size_bytes = RelayResponse(), 0
+        while link.unsent and size_bytes < MESSAGE_BYTES:
+            if (one := link.unsent.popleft()).id in link.answers:  # otherwise it has timed out
+                message.calls.append(one)
+                size_bytes += len(one.request)
+        if not link.unsent:
+            link.has_unsent.clear()
+        await call.write(message.SerializeToString())

@@ -1,0 +1,263 @@
+"""Writes another cluster's records and changes into the state, at their own revisions.
+
+Each method checks a revision before it changes anything of it, so a refusal leaves only whole revisions.
+"""
+
+import struct
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from kvnode.apply.changes import UNKNOWN_TTL_S, Change, Kind, decode_changes, decode_leases, decode_records
+from kvnode.apply.commands import parse
+from kvnode.apply.errors import ApplyError, MalformedCommandError
+from kvnode.apply.writes import STEP_KEYS, KeyWriter
+from kvnode.auth.records import Role, User
+from kvnode.auth.store import ENABLED_KEY, REVISION_KEY, AuthStore
+from kvnode.base.steps import Steps
+from kvnode.lease.lessor import MAX_TTL_S, Lessor
+from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, pack
+from kvnode.mvcc.store import Store
+from kvnode.pb.kv_pb2 import Event, KeyValue
+from kvnode.pb.rpc_pb2 import WatchResponse
+from kvnode.status import StatusCode
+from kvnode.storage.engine import WriteBatch
+from kvnode.storage.keyspace import ROLE_PREFIX, USER_PREFIX, split_revision_key
+
+__all__ = ["Copying", "DivergedError"]
+
+#: Leaves room for the revisions and changes of users that follow, in signed 64-bit numbers.
+_MAX_NUMBER: Final = 1 << 62
+#: Deletions that the source has compacted away get sub-revisions from here on, after all real ones.
+_MADE_UP_SUB: Final = (MAX_SUB + 1) // 2
+_KEPT: Final = struct.Struct(">QQ")
+
+
+class DivergedError(ApplyError):
+    """What comes from the source doesn't continue what this cluster has."""
+
+    code = StatusCode.DATA_LOSS
+    prefix = "the source's history differs from this cluster's: "
+
+
+class _Record(NamedTuple):
+    main: int
+    sub: int
+    is_deletion: bool
+    pair: KeyValue
+
+
+class Copying:
+    """Changes keys, leases and users as the source did.  All methods may raise ``ApplyError``."""
+
+    def __init__(self, store: Store, lessor: Lessor, replace_users: Callable[[AuthStore], None]) -> None:
+        self._store, self._lessor, self._replace_users = store, lessor, replace_users
+        self._writer = KeyWriter(store, lessor)
+        self._work = 0
+
+    def _count(self) -> Sequence[None]:
+        """Count a key or lease.  Return what to yield from: the end of a step, once in a while."""
+        self._work += 1
+        return () if self._work % STEP_KEYS else (None,)
+
+    # A snapshot.
+
+    def fill(self, data: bytes) -> Steps[None]:
+        """Add records.  Revisions may be missing between them, because the source has compacted them."""
+        records = yield from self._checked_records(data)
+        yield from self._adopt(records)
+        self._store.commit()
+
+    def refill(self, data: bytes, kept: bytes, *, must_have_kept: bool) -> Steps[None]:
+        """Add the records of the next revision, and delete the older keys that a new snapshot lacks.
+
+        The source has compacted their deletions.  They get the next revision, which ends up compacted too.
+        """
+        store, main = self._store, self._store.current_revision + 1
+        records = yield from self._checked_records(data)
+        if any(record.main != main for record in records) or len(kept) % _KEPT.size:
+            raise MalformedCommandError("a refill with other revisions than the next")
+        mains, subs = array("Q"), array("Q")
+        for kept_main, kept_sub in _KEPT.iter_unpack(kept):
+            mains.append(kept_main)
+            subs.append(kept_sub)
+            yield from self._count()
+        gone: list[bytes] = []
+        start: bytes | None = b""
+        while start is not None:
+            versions, last = store.index.slice(start, None, STEP_KEYS)
+            for key, packed in versions:
+                at = bisect_left(range(len(mains)), packed, key=lambda at: pack(mains[at], subs[at]))
+                if at == len(mains) or pack(mains[at], subs[at]) != packed:
+                    gone.append(key)
+            start = None if last is None else last + b"\0"
+            yield None
+        if must_have_kept and len(store) - len(gone) != len(mains):
+            raise DivergedError("its snapshot has old versions of keys that were changed or deleted since")
+        if len(gone) >= _MADE_UP_SUB:
+            raise MalformedCommandError(f"a refill that deletes {len(gone)} keys")
+        yield from self._adopt(records)
+        store.move_to(main, _MADE_UP_SUB)
+        for key in gone:
+            if 0 < store.index.latest(key) >> MAIN_SHIFT < main:
+                store.delete(key)
+            yield from self._count()
+        store.commit()
+
+    def end_fill(self, revision: int, data: bytes, batch: WriteBatch) -> Steps[None]:
+        """Go to the snapshot's revision, and take its leases, users and compaction mark."""
+        store = self._store
+        changes = _decoded(data)
+        if not store.current_revision <= revision < _MAX_NUMBER:
+            raise DivergedError(f"its snapshot has revision {revision}, not {store.current_revision} or more")
+        if revision > store.current_revision:
+            store.move_to(revision, 1)
+            store.commit()
+        for lease_id in self._lessor.ids():
+            self._lessor.detach_all(lease_id)
+            yield from self._count()
+        try:
+            for change in changes:
+                yield from self._take(change, batch)
+        except ApplyError as error:
+            refusal: ApplyError | None = error
+        else:
+            refusal = None
+        for key, lease_id in list(store.leases.items()):
+            self._have_lease(lease_id, batch)
+            self._lessor.attach(key, lease_id)
+            yield from self._count()
+        if refusal is not None:
+            raise refusal
+
+    def _checked_records(self, data: bytes) -> Steps[list[_Record]]:
+        records: list[_Record] = []
+        last = (self._store.current_revision, MAX_SUB)
+        with _malformed("records"):
+            encoded = [(split_revision_key(key), value) for key, value in decode_records(data).items()]
+        for (main, sub, is_deletion), value in encoded:
+            pair = parse(KeyValue, value)
+            if (main, sub) <= last or main >= _MAX_NUMBER or sub >= _MADE_UP_SUB:
+                raise MalformedCommandError(f"a record of revision {main} after revision {last[0]}")
+            is_put = 0 < pair.create_revision <= pair.mod_revision == main and 0 < pair.version < _MAX_NUMBER
+            if not pair.key or not (is_deletion or is_put):
+                raise MalformedCommandError(f"the record of revision {main} contradicts itself")
+            last = (main, sub)
+            records.append(_Record(main, sub, is_deletion, pair))
+            yield from self._count()
+        return records
+
+    def _adopt(self, records: Sequence[_Record]) -> Steps[None]:
+        """Write records, and leave the last revision open."""
+        store, open_main = self._store, 0
+        for main, sub, is_deletion, pair in records:
+            if main != open_main:
+                store.commit()
+                open_main = main
+            store.move_to(main, sub)
+            store.adopt(pair, is_deletion=is_deletion)
+            yield from self._count()
+
+    # The stream of changes.
+
+    def changes(self, data: bytes, batch: WriteBatch) -> Steps[None]:
+        for change in _decoded(data):
+            yield from self._take(change, batch)
+
+    def _take(self, change: Change, batch: WriteBatch) -> Steps[None]:
+        store = self._store
+        match change.kind:
+            case Kind.EVENTS:
+                yield from self._events(change, batch)
+            case Kind.LEASES | Kind.ALL_LEASES:
+                yield from self._leases(change, batch)
+            case Kind.USERS:
+                self._replace_users(_users(change.data))
+            case Kind.COMPACTION:
+                mark = int.from_bytes(change.data, "big", signed=True)
+                if store.compact_revision < mark <= store.current_revision:
+                    store.compact(mark)
+
+    def _events(self, change: Change, batch: WriteBatch) -> Steps[None]:
+        store, main = self._store, self._store.current_revision + 1
+        events = parse(WatchResponse, change.data).events
+        if change.revision != main or not 0 < len(events) <= MAX_SUB:
+            raise MalformedCommandError(f"{len(events)} events of revision {change.revision}, not of {main}")
+        # The creation revision and the version of the keys that this revision has changed so far.
+        changed: dict[bytes, tuple[int, int]] = {}
+        for event in events:
+            pair = event.kv
+            key = pair.key
+            created, version = changed.get(key) or store.index.facts(key)[1:]
+            if event.type == Event.DELETE:
+                fits, changed[key] = version > 0, (0, 0)
+            else:
+                changed[key] = (created or main, version + 1)
+                fits = bool(key) and changed[key] == (pair.create_revision, pair.version)
+            if not fits:
+                raise DivergedError(f"its revision {main} changes a version of a key that isn't here")
+            yield from self._count()
+        for event in events:
+            pair = event.kv
+            if event.type == Event.DELETE:
+                yield from self._writer.delete([pair.key])
+                store.operations.deletes += 1
+            else:
+                if pair.lease:
+                    self._have_lease(pair.lease, batch)
+                self._writer.set(pair.key, pair.value, pair.lease)
+            yield from self._count()
+        store.commit()
+
+    def _leases(self, change: Change, batch: WriteBatch) -> Steps[None]:
+        lessor = self._lessor
+        with _malformed("leases"):
+            ttls_s = decode_leases(change.data)
+        if 0 in ttls_s or not all(0 <= ttl_s <= MAX_TTL_S for ttl_s in ttls_s.values()):
+            raise MalformedCommandError("a lease with an impossible ID or TTL")
+        if change.kind is Kind.ALL_LEASES:
+            ttls_s = dict.fromkeys(lessor.ids(), 0) | ttls_s
+        for lease_id, ttl_s in ttls_s.items():
+            lease = lessor.get(lease_id)
+            if lease is None:
+                if ttl_s:
+                    lessor.grant(lease_id, ttl_s, batch)
+            elif not ttl_s:
+                if not lease.keys:  # otherwise they would never expire
+                    lessor.revoke(lease_id, batch)
+            elif ttl_s != lease.ttl_s:
+                lease.ttl_s = ttl_s
+                lessor.checkpoint(lease_id, 0, batch)
+            yield from self._count()
+
+    def _have_lease(self, lease_id: int, batch: WriteBatch) -> None:
+        if lease_id not in self._lessor:
+            self._lessor.grant(lease_id, UNKNOWN_TTL_S, batch)
+
+
+@contextmanager
+def _malformed(what: str) -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, struct.error, DecodeError) as error:
+        raise MalformedCommandError(f"{what} that can't be read") from error
+
+
+def _decoded(data: bytes) -> list[Change]:
+    with _malformed("changes"):
+        return list(decode_changes([data]))
+
+
+def _users(data: bytes) -> AuthStore:
+    with _malformed("users"):
+        records = decode_records(data)
+        users = [User.decode(value) for key, value in records.items() if key.startswith(USER_PREFIX)]
+        roles = [Role.decode(value) for key, value in records.items() if key.startswith(ROLE_PREFIX)]
+    revision = int.from_bytes(records.get(REVISION_KEY, b"\1"), "big")
+    if revision >= _MAX_NUMBER:
+        raise MalformedCommandError("users with an impossible revision")
+    return AuthStore(users, roles, revision=revision, is_enabled=ENABLED_KEY in records)

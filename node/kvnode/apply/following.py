@@ -1,0 +1,236 @@
+"""The replicated state of a cluster that follows a source, and the steps of the FOLLOW command.
+
+``follow.proto`` describes the steps.  Only the follower that attached last may change data, and only in its
+current attempt.  So neither a second follower nor a delayed request applies anything twice.
+
+The cluster's revision is the follower's position, so a step with changes writes nothing else.
+"""
+
+from typing import Final
+
+from google.protobuf.message import Message
+
+from kvnode.apply.cluster_commands import ClusterCommands
+from kvnode.apply.commands import parse
+from kvnode.apply.copying import Copying
+from kvnode.apply.errors import ApplyError, CorruptClusterError, MalformedCommandError, NoSpaceError
+from kvnode.auth.store import AuthStore
+from kvnode.base.steps import Steps
+from kvnode.lease.lessor import Lessor
+from kvnode.mvcc.store import NEVER_COMPACTED, Store
+from kvnode.pb.follow_pb2 import FollowRequest, FollowResponse, FollowState
+from kvnode.status import KvError, StatusCode
+from kvnode.storage.engine import ReadView, WriteBatch
+from kvnode.storage.keyspace import meta_key, prefix_end
+from kvnode.storage.seal import FIRST_REVISION
+
+__all__ = ["FOLLOW_KEY", "FillingError", "FollowRefusedError", "Following", "FollowingError", "read_state"]
+
+#: Has the ``FollowState``.  The keys of the parts of a large request begin with it.
+FOLLOW_KEY: Final = meta_key("follow")
+_PART_PREFIX: Final = FOLLOW_KEY + b"/"
+#: Enough for a revision that deletes millions of keys.
+_MAX_PARTS_BYTES: Final = 1 << 30
+_MAX_TEXT_CHARACTERS: Final = 2000
+_ON: Final = (FollowState.FILLING, FollowState.FOLLOWING)
+
+
+class FollowingError(ApplyError):
+    """A cluster that follows makes no change of its own."""
+
+    code = StatusCode.FAILED_PRECONDITION
+    text = "this cluster follows another one; make the change there, or after `kvctl migrate switch`"
+
+
+class FillingError(ApplyError):
+    """The data is incomplete."""
+
+    code = StatusCode.UNAVAILABLE
+    text = "this cluster is not filled from its source yet; see `kvctl migrate status`"
+
+
+class FollowRefusedError(ApplyError):
+    """A step that would be refused again."""
+
+    code = StatusCode.FAILED_PRECONDITION
+    prefix = ""
+
+
+class _OvertakenError(ApplyError):
+    code = StatusCode.ABORTED
+    prefix = ""
+    text = "the step is out of date"
+
+
+def read_state(view: ReadView) -> FollowState:
+    return FollowState.FromString(view.get(FOLLOW_KEY) or b"")
+
+
+class Following:
+    """Applies FOLLOW commands.  The public attributes change only when a batch has ended."""
+
+    def __init__(
+        self, store: Store, lessor: Lessor, auth: AuthStore, cluster: ClusterCommands, copying: Copying
+    ) -> None:
+        self._store, self._lessor, self._auth = store, lessor, auth
+        self._cluster, self._copying = cluster, copying
+        self._state = read_state(store.engine)
+        self._parts = [part for _, part in store.engine.iterate(_PART_PREFIX, prefix_end(_PART_PREFIX))]
+        self.state = FollowState()
+        #: Whether the cluster is being filled or follows.
+        self.is_on = self.is_filling = False
+        #: Whether a batch has written records of a snapshot, which are no events.  ``State`` resets it.
+        self.has_filled = False
+        cluster.set_following(is_on=self._state.phase in _ON)
+        self.end()
+
+    def end(self) -> None:
+        """Show the results of a batch that was written."""
+        self.state = FollowState()
+        self.state.CopyFrom(self._state)
+        self.is_on, self.is_filling = self.state.phase in _ON, self.state.phase == FollowState.FILLING
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the cluster has never followed, and has no keys, leases or users."""
+        store, auth = self._store, self._auth
+        return (
+            self._state.phase == FollowState.NONE
+            and (store.current_revision, store.compact_revision) == (FIRST_REVISION, NEVER_COMPACTED)
+            and not (len(self._lessor) or auth.user_names() or auth.role_names())
+        )
+
+    def check_empty(self) -> None:
+        if not self.is_empty:
+            raise FollowRefusedError(
+                f"only a new cluster can follow, but this one is at revision {self._store.current_revision}"
+                f" and has {len(self._lessor)} leases, {len(self._auth.user_names())} users"
+                f" and {len(self._auth.role_names())} roles"
+            )
+
+    def steps(self, payload: bytes, batch: WriteBatch) -> Steps[Message | KvError | None]:
+        """Carry out one command."""
+        before = self._state.SerializeToString()
+        result: FollowResponse | KvError
+        try:
+            yield from self._step(parse(FollowRequest, payload), batch)
+        except ApplyError as refusal:
+            result = refusal
+        else:
+            result = FollowResponse(state=self._state)
+            result.header.revision = self._store.current_revision
+        if (after := self._state.SerializeToString()) != before:
+            batch.put(FOLLOW_KEY, after)
+            self._cluster.set_following(is_on=self._state.phase in _ON)
+        return result
+
+    def _step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
+        state = self._state
+        if request.step == FollowRequest.ATTACH:
+            self._attach(request, batch)
+        elif state.phase == FollowState.NONE:
+            raise FollowRefusedError("this cluster follows no source")
+        elif state.phase == FollowState.SWITCHED:
+            return  # the response says so
+        elif request.step == FollowRequest.ASK_SWITCH:
+            self._check_filled()
+            if not state.switch_id:
+                state.switch_id, state.skips_hash, state.refusal = request.switch_id, request.skips_hash, ""
+        elif request.step == FollowRequest.REFUSE_SWITCH:
+            if state.switch_id == request.switch_id != 0:
+                state.switch_id, state.refusal = 0, request.text[:_MAX_TEXT_CHARACTERS]
+        elif request.step == FollowRequest.FORCE_SWITCH:
+            self._check_filled()
+            state.was_forced = True
+            self._promote(batch)
+        elif request.attempt != state.attempt:
+            raise _OvertakenError
+        elif request.step != FollowRequest.PART:
+            yield from self._followers_step(request, batch)
+        elif request.is_last:
+            whole = b"".join((*self._parts, request.data))
+            self._drop_parts(batch)
+            yield from self._followers_step(parse(FollowRequest, whole), batch)
+        elif sum(map(len, self._parts)) + len(request.data) > _MAX_PARTS_BYTES:
+            raise FollowRefusedError(f"one revision of the source has more than {_MAX_PARTS_BYTES} bytes")
+        else:
+            batch.put(_part_key(len(self._parts)), request.data)
+            self._parts.append(request.data)
+
+    def _followers_step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
+        state, copying = self._state, self._copying
+        if request.step == FollowRequest.GIVE_UP:
+            state.problem = request.text[:_MAX_TEXT_CHARACTERS]
+        elif request.step == FollowRequest.FENCE:
+            if request.switch_id not in (0, state.switch_id):
+                raise _OvertakenError
+            state.fence_id = request.switch_id
+        elif self._cluster.is_corrupt:
+            raise CorruptClusterError
+        elif self._cluster.has_no_space:
+            raise NoSpaceError
+        elif request.step in (FollowRequest.FILL, FollowRequest.REFILL):
+            self.has_filled = True
+            if request.step == FollowRequest.FILL:
+                yield from copying.fill(request.data)
+            else:
+                is_whole = state.phase == FollowState.FOLLOWING
+                yield from copying.refill(request.data, request.kept, must_have_kept=is_whole)
+            if state.switch_id:
+                state.switch_id, state.refusal = 0, "the cluster had to be filled again"
+            state.phase = FollowState.FILLING
+        elif request.step == FollowRequest.END_FILL and state.phase == FollowState.FILLING:
+            self.has_filled = True
+            yield from copying.end_fill(request.revision, request.data, batch)
+            state.phase = FollowState.FOLLOWING
+        elif request.step == FollowRequest.CHANGES and state.phase == FollowState.FOLLOWING:
+            yield from copying.changes(request.data, batch)
+        elif request.step == FollowRequest.PROMOTE:
+            is_asked = state.switch_id == state.fence_id == request.switch_id != 0
+            if not is_asked or request.revision != self._store.current_revision:
+                raise _OvertakenError
+            state.pause_ms = request.pause_ms
+            self._promote(batch)
+        else:
+            raise MalformedCommandError(f"step {request.step} in phase {state.phase}")
+
+    def _attach(self, request: FollowRequest, batch: WriteBatch) -> None:
+        state, wanted = self._state, request.attach
+        if state.phase == FollowState.SWITCHED:
+            return
+        if not (wanted.attempt and wanted.follower and wanted.source_id):
+            raise MalformedCommandError("a follower without its IDs")
+        if request.attempt != state.attempt:
+            raise _OvertakenError
+        if state.phase == FollowState.NONE:
+            self.check_empty()
+            state.phase = FollowState.FILLING
+        if state.phase == FollowState.FILLING and self._store.current_revision == FIRST_REVISION:
+            state.source_id = wanted.source_id  # nothing was copied yet
+        elif wanted.source_id != state.source_id:
+            raise FollowRefusedError(
+                f"this cluster follows cluster {state.source_id:x}, but the source is {wanted.source_id:x}:"
+                " the endpoints are wrong, or the source was restored"
+            )
+        state.follower, state.attempt, state.passes_on = wanted.follower, wanted.attempt, wanted.passes_on
+        state.source, state.problem = wanted.source[:_MAX_TEXT_CHARACTERS], ""
+        self._drop_parts(batch)
+
+    def _check_filled(self) -> None:
+        if self._state.phase == FollowState.FILLING:
+            raise FollowRefusedError("this cluster is still being filled, so its data is incomplete")
+
+    def _promote(self, batch: WriteBatch) -> None:
+        state = self._state
+        state.phase, state.switched_revision = FollowState.SWITCHED, self._store.current_revision
+        state.switch_id, state.refusal, state.problem = 0, "", ""
+        self._drop_parts(batch)
+
+    def _drop_parts(self, batch: WriteBatch) -> None:
+        for number in range(len(self._parts)):
+            batch.delete(_part_key(number))
+        self._parts = []
+
+
+def _part_key(number: int) -> bytes:
+    return _PART_PREFIX + number.to_bytes(8, "big")

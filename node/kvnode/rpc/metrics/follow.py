@@ -1,0 +1,34 @@
+"""Metrics of a cluster that follows a source."""
+
+from collections.abc import Iterator
+
+from kvnode.api.member_port import MemberPort
+from kvnode.rpc.metrics.text import Family, gauge
+
+__all__ = ["follow_metrics"]
+
+
+def follow_metrics(member: MemberPort) -> Iterator[Family]:
+    following = member.applier.following
+    relay = member.passing.relay if following.is_on else None
+    yield gauge("kvnode_following", "1 while the cluster follows a source.", int(following.is_on))
+    yield gauge(
+        "kvnode_follow_filling",
+        "1 while the cluster is being filled from its source, and refuses clients.",
+        int(following.is_filling),
+    )
+    yield gauge(
+        "kvnode_follow_lag_seconds",
+        "This member has everything that the source had this long ago; 0 if it follows none.",
+        relay.lag_s if relay else 0,
+    )
+    yield gauge(
+        "kvnode_follow_lag_revisions",
+        "Revisions that the source had at the follower's last report, and that this member lacks.",
+        relay.source_revision - member.applier.store.current_revision if relay else 0,
+    )
+    yield gauge(
+        "kvnode_follower_connected",
+        "1 while the cluster's follower is connected to this member.",
+        int(relay is not None and relay.link is not None),
+    )

@@ -1,0 +1,296 @@
+"""Serves clients' writes, lease calls and linearizable reads while the cluster follows a source.
+
+A write goes to the source, and is answered once this member has its revision.  A linearizable read waits for
+the revision that the source has after the read began.  So clients of both clusters see one store.
+
+During a switch the follower returns the calls.  They wait here, and then this cluster carries them out.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.errors import CorruptClusterError
+from kvnode.apply.following import FillingError, FollowingError
+from kvnode.auth.caller import MEMBER, Caller
+from kvnode.config.node import NodeConfig
+from kvnode.pb import rpc_pb2 as pb
+from kvnode.pb.follow_pb2 import FollowState, RelayCall
+from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.outcomes import resolver, tell
+from kvnode.server.core.state import State
+from kvnode.server.errors import RequestTimeoutError, StoppedError, TooManyRequestsError
+from kvnode.server.follow.relay import Relay
+from kvnode.server.leases import Leases
+from kvnode.server.unexpected import unexpected
+from kvnode.status import KvError, StatusCode
+
+__all__ = ["Passing"]
+
+#: Unless a switch is under way, a call waits this long for one, or for the follower.  etcdctl and kvctl give
+#: up after 5 s, and would not show the reason.
+WAIT_S: Final = 4.0
+RETRY_S: Final = 0.05
+MAX_CALLS: Final = 10_000
+
+_WRITES: Final[dict[CommandKind, tuple[RelayCall.Method.ValueType, type[Message]]]] = {
+    CommandKind.PUT: (RelayCall.PUT, pb.PutResponse),
+    CommandKind.DELETE_RANGE: (RelayCall.DELETE_RANGE, pb.DeleteRangeResponse),
+    CommandKind.TXN: (RelayCall.TXN, pb.TxnResponse),
+    CommandKind.COMPACT: (RelayCall.COMPACT, pb.CompactionResponse),
+    CommandKind.LEASE_GRANT: (RelayCall.LEASE_GRANT, pb.LeaseGrantResponse),
+    CommandKind.LEASE_REVOKE: (RelayCall.LEASE_REVOKE, pb.LeaseRevokeResponse),
+}
+_WRITE_METHODS: Final = frozenset(method for method, _ in _WRITES.values())
+
+
+class _SourceError(KvError):
+    """The source's own error."""
+
+    prefix = ""
+
+    def __init__(self, code: int, text: str) -> None:
+        super().__init__(text)
+        self.code = StatusCode(code if code <= max(StatusCode) else StatusCode.UNKNOWN)  # type: ignore[misc]
+
+
+class _NotPassedError(KvError):
+    """The call has had no effect."""
+
+    code = StatusCode.UNAVAILABLE
+    prefix = "etcdserver: this cluster follows another one, and "
+
+
+class Passing:
+    """One member's calls to the source.  A call that waits at the switch goes on in this cluster."""
+
+    def __init__(
+        self, config: NodeConfig, consensus: Consensus, state: State, leases: Leases, limit_bytes: int
+    ) -> None:
+        self._config, self._consensus, self._state, self._leases = config, consensus, state, leases
+        self._loop = asyncio.get_running_loop()
+        self.relay = Relay(state)
+        self._room_bytes = limit_bytes
+        self._tasks: set[asyncio.Task[None]] = set()
+        #: Is set and replaced whenever FOLLOW commands were applied.
+        self._followed = asyncio.Event()
+        #: The reads for the next round, and whether a round is under way.
+        self._reads: list[Callable[[KvError | None], None]] = []
+        self._is_reading = False
+        state.on_followed = self._follow_state
+        self._follow_state()
+
+    @property
+    def is_unfilled(self) -> bool:
+        following = self._state.applier.following
+        return following.is_filling or (self._config.wait_for_fill and following.is_empty)
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._tasks
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _follow_state(self) -> None:
+        is_diverted = self._state.applier.following.is_on or self.is_unfilled
+        self._consensus.divert = self._divert if is_diverted else None
+        self._followed.set()
+        self._followed = asyncio.Event()
+
+    @property
+    def _passes_on(self) -> bool:
+        """With authentication, the source would see the follower's user, and not the client's."""
+        applier = self._state.applier
+        return applier.following.state.passes_on and not applier.auth.is_enabled
+
+    # Writes.
+
+    def _divert(
+        self, kind: CommandKind, payload: bytes, done: Callable[[Any], None], caller: Caller | None
+    ) -> bool:
+        """Take a command over from ``Consensus.propose``, or return False."""
+        applier = self._state.applier
+        if kind not in _WRITES or not (applier.following.is_on or self.is_unfilled):
+            return False
+        if self.is_unfilled:
+            done(FillingError())
+        elif applier.is_corrupt:
+            done(CorruptClusterError())
+        elif kind is CommandKind.COMPACT and caller == MEMBER:
+            done(FollowingError())
+        else:
+            self._start(partial(self._write, kind, payload, caller), done, len(payload))
+        return True
+
+    async def _write(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> Message:
+        method, response_type = _WRITES[kind]
+        begun_s = self._loop.time()
+        answer = await self._call(method, payload)
+        if answer is None:
+            return await self._consensus.propose_and_wait(kind, payload, caller)
+        # All responses have their header in the same field, so one type can stand for all.
+        revision = pb.CompactionResponse.FromString(answer).header.revision
+        mark = pb.CompactionRequest.FromString(payload).revision if kind is CommandKind.COMPACT else -1
+        await self._reach(revision, begun_s, mark)
+        if self._state.applier.following.state.was_forced:
+            raise RequestTimeoutError  # the source has the write, but this cluster may lack it
+        return response_type.FromString(answer)
+
+    # Leases.
+
+    def renew(self, lease_id: int, done: Callable[[int | KvError], None]) -> None:
+        """Like ``Leases.renew``."""
+
+        async def renewing() -> int:
+            request = pb.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
+            answer = await self._call(RelayCall.LEASE_KEEP_ALIVE, request)
+            if answer is not None:
+                response = pb.LeaseKeepAliveResponse.FromString(answer)
+                if response.TTL <= 0:  # a client that hears of the lease's end must not see its keys
+                    await self._reach_source()
+                return response.TTL
+            renewed: asyncio.Future[int] = self._loop.create_future()
+            self._leases.renew(lease_id, resolver(renewed))
+            return await renewed
+
+        self._start(renewing, done)
+
+    async def time_to_live(self, lease_id: int, keys: bool) -> pb.LeaseTimeToLiveResponse:
+        """Like ``Leases.time_to_live``.  If the source isn't asked, a lease has its whole TTL left."""
+        if self._passes_on:
+            request = pb.LeaseTimeToLiveRequest(ID=lease_id, keys=keys).SerializeToString()
+            if (answer := await self._call(RelayCall.LEASE_TIME_TO_LIVE, request)) is not None:
+                response = pb.LeaseTimeToLiveResponse.FromString(answer)
+                response.ClearField("header")
+                return response
+        else:
+            await self._consensus.confirm_linearizable()
+        if not self._state.applier.following.is_on:
+            return await self._leases.time_to_live(lease_id, keys)
+        if (lease := self._state.applier.lessor.get(lease_id)) is None:
+            return pb.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
+        listed = sorted(lease.keys) if keys else ()
+        return pb.LeaseTimeToLiveResponse(ID=lease_id, TTL=lease.ttl_s, grantedTTL=lease.ttl_s, keys=listed)
+
+    async def leases(self) -> pb.LeaseLeasesResponse | None:
+        """Return the source's leases, or None if this member's own list counts."""
+        answer = await self._call(RelayCall.LEASE_LEASES, b"") if self._passes_on else None
+        if answer is None:
+            return None
+        response = pb.LeaseLeasesResponse.FromString(answer)
+        response.ClearField("header")
+        return response
+
+    # Reads.
+
+    def linearizable(self, done: Callable[[KvError | None], None]) -> None:
+        """Like ``Consensus.linearizable``.  All reads that wait share one call to the source."""
+
+        def confirmed(error: KvError | None) -> None:
+            # Only now is it known that the cluster had not switched when the read began.
+            following = self._state.applier.following
+            if error is not None or not (following.is_on and following.state.passes_on):
+                done(error)
+            elif len(self._reads) >= MAX_CALLS:
+                done(TooManyRequestsError())
+            else:
+                self._reads.append(done)
+                self._begin_round()
+
+        self._consensus.linearizable(confirmed)
+
+    def _begin_round(self) -> None:
+        if self._is_reading or not self._reads:
+            return
+        reads, self._reads, self._is_reading = self._reads, [], True
+
+        def ended(error: KvError | None) -> None:
+            self._is_reading = False
+            for done in reads:
+                tell(done, error, unexpected)
+            self._begin_round()
+
+        self._start(self._reach_source, ended)
+
+    async def _reach_source(self) -> None:
+        begun_s = self._loop.time()
+        if (answer := await self._call(RelayCall.REVISION, b"")) is not None:
+            await self._reach(pb.RangeResponse.FromString(answer).header.revision, begun_s)
+
+    # Calls.
+
+    def _start(
+        self, work: Callable[[], Coroutine[Any, Any, Any]], done: Callable[[Any], None], size_bytes: int = 0
+    ) -> None:
+        if len(self._tasks) >= MAX_CALLS or self._room_bytes <= 0 < size_bytes:
+            done(TooManyRequestsError())
+            return
+
+        def ended(task: asyncio.Task[Any]) -> None:
+            self._tasks.discard(task)
+            self._room_bytes += size_bytes
+            outcome = StoppedError() if task.cancelled() else task.exception() or task.result()
+            if isinstance(outcome, Exception) and not isinstance(outcome, KvError):
+                outcome = unexpected(outcome, "a call to the source")
+            tell(done, outcome, unexpected)
+
+        self._room_bytes -= size_bytes
+        task = self._loop.create_task(work())
+        self._tasks.add(task)
+        task.add_done_callback(ended)
+
+    async def _call(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
+        """Return the source's response, or None if the cluster has switched and the source did nothing."""
+        begun_s, timeout_s = self._loop.time(), self._config.request_timeout_s
+        while (following := self._state.applier.following).state.phase != FollowState.SWITCHED:
+            if self.is_unfilled:
+                raise FillingError
+            if not self._passes_on and not (method == RelayCall.REVISION and following.state.passes_on):
+                reason = "takes writes only after `kvctl migrate switch`"
+            elif (link := self.relay.link) is None:
+                reason = self.relay.problem
+            else:
+                try:
+                    async with asyncio.timeout_at(begun_s + timeout_s):
+                        answer = await self.relay.call(link, method, request)
+                except TimeoutError:
+                    raise RequestTimeoutError from None
+                if answer is None and method in _WRITE_METHODS:
+                    raise RequestTimeoutError
+                if answer is not None and not answer.may_repeat:
+                    if answer.code:
+                        raise _SourceError(answer.code, answer.text)
+                    return answer.response
+                reason = "the follower has left" if answer is None else answer.text
+            wait_s = timeout_s if following.state.switch_id else min(WAIT_S, timeout_s)
+            if self._loop.time() >= begun_s + wait_s:
+                raise _NotPassedError(reason)
+            if self._state.applier.following.is_on:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S):
+                        await self._until_switched()
+        return None
+
+    async def _until_switched(self) -> None:
+        while self._state.applier.following.is_on:
+            await self._followed.wait()
+
+    async def _reach(self, revision: int, begun_s: float, compact_revision: int = -1) -> None:
+        """Wait until this member has come so far, or nothing more comes from the source."""
+        try:
+            async with asyncio.timeout_at(begun_s + self._config.request_timeout_s):
+                while (applier := self._state.applier).following.is_on and (
+                    applier.store.current_revision < revision
+                    or applier.store.compact_revision < compact_revision
+                ):
+                    await self._followed.wait()
+        except TimeoutError:
+            raise RequestTimeoutError from None

@@ -1,0 +1,138 @@
+"""Makes calls to the source through the follower, and keeps the follower's reports.
+
+A member has neither the source's address nor its credentials.  It couldn't use them without the follower
+anyway: it answers a write only once that has come back in the stream of changes.
+"""
+
+import asyncio
+import math
+from collections import deque
+from itertools import count
+from typing import Final
+
+from kvnode.pb.follow_pb2 import RelayAnswer, RelayCall, RelayRequest
+from kvnode.server.core.state import State
+
+__all__ = ["Link", "Relay"]
+
+#: The follower reports twice a second.  After this much silence, it counts as gone.
+SILENT_S: Final = 5.0
+#: If more reports wait for their revision, newer ones are dropped, and the lag seems longer than it is.
+MAX_REPORTS: Final = 10_000
+
+
+class Link:
+    """One stream from a follower."""
+
+    def __init__(self) -> None:
+        self.follower = 0
+        self.heard_s = -math.inf
+        self.problem = ""
+        self.is_leaving = False
+        self.unsent: deque[RelayCall] = deque()
+        self.has_unsent = asyncio.Event()
+        #: By the call's ID.  The result is None if the stream has ended.
+        self.answers: dict[int, asyncio.Future[RelayAnswer | None]] = {}
+        self.parts: dict[int, list[bytes]] = {}
+
+
+class Relay:
+    """The followers' streams to one member."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._loop = asyncio.get_running_loop()
+        self._links: set[Link] = set()
+        self._ids = count(1)
+        #: The source's revisions that this member didn't have yet, and when they were reported.
+        self._reports: deque[tuple[int, float]] = deque()
+        self._caught_up_s = self._loop.time()
+        self._source_revision = 0
+
+    def open(self) -> Link:
+        link = Link()
+        self._links.add(link)
+        return link
+
+    def close(self, link: Link) -> None:
+        self._links.discard(link)
+        for call in link.unsent:
+            self._resolve(link, call.id, RelayAnswer(may_repeat=True, text="the follower has left"))
+        for call_id in list(link.answers):
+            self._resolve(link, call_id, None)
+
+    def take(self, link: Link, message: RelayRequest) -> None:
+        """Take a report or answers."""
+        link.heard_s = self._loop.time()
+        for answer in message.answers:
+            if answer.has_more:
+                if answer.id in link.answers:
+                    link.parts.setdefault(answer.id, []).append(answer.response)
+                continue
+            if parts := link.parts.pop(answer.id, None):
+                answer.response = b"".join((*parts, answer.response))
+            self._resolve(link, answer.id, answer)
+        link.is_leaving = link.is_leaving or message.is_leaving
+        if not message.follower:
+            return
+        link.follower, link.problem = message.follower, message.problem
+        if message.source_revision and link.follower == self._state.applier.following.state.follower:
+            self._source_revision = message.source_revision
+            self._use_reports()
+            if len(self._reports) < MAX_REPORTS:
+                self._reports.append((message.source_revision, link.heard_s))
+
+    @property
+    def link(self) -> Link | None:
+        """The stream of the cluster's follower, if that is there."""
+        follower = self._state.applier.following.state.follower
+        links = [link for link in self._heard() if link.follower == follower and not link.is_leaving]
+        return max(links, key=lambda link: link.heard_s, default=None)
+
+    async def call(self, link: Link, method: RelayCall.Method.ValueType, data: bytes) -> RelayAnswer | None:
+        """Return the answer, or None if the stream has ended and the call's outcome is unknown."""
+        call_id = next(self._ids)
+        answer: asyncio.Future[RelayAnswer | None] = self._loop.create_future()
+        link.answers[call_id] = answer
+        link.unsent.append(RelayCall(id=call_id, method=method, request=data))
+        link.has_unsent.set()
+        try:
+            return await answer
+        finally:
+            link.answers.pop(call_id, None)
+            link.parts.pop(call_id, None)
+
+    @property
+    def problem(self) -> str:
+        """Why the cluster doesn't follow at the moment, or an empty text."""
+        if problem := self._state.applier.following.state.problem:
+            return f"the follower has given up: {problem}"
+        if (link := self.link) is not None:
+            return link.problem
+        # A new follower attaches only when it has reached the source.
+        reported = [link.problem for link in self._heard() if link.problem]
+        return reported[0] if reported else "no follower is connected to this member (`kvctl migrate --from`)"
+
+    @property
+    def source_revision(self) -> int:
+        return max(self._source_revision, self._state.applier.store.current_revision)
+
+    @property
+    def lag_s(self) -> float:
+        """This member has all that the source had this long ago.  It is at most the member's uptime."""
+        self._use_reports()
+        return self._loop.time() - self._caught_up_s
+
+    def _use_reports(self) -> None:
+        applier = self._state.applier
+        revision = 0 if applier.following.is_filling else applier.store.current_revision
+        while self._reports and self._reports[0][0] <= revision:
+            _, self._caught_up_s = self._reports.popleft()
+
+    def _heard(self) -> list[Link]:
+        return [link for link in self._links if self._loop.time() - link.heard_s < SILENT_S]
+
+    def _resolve(self, link: Link, call_id: int, answer: RelayAnswer | None) -> None:
+        waiting = link.answers.pop(call_id, None)
+        if waiting is not None and not waiting.done():
+            waiting.set_result(answer)
