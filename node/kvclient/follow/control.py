@@ -1,0 +1,115 @@
+"""The status of a cluster that follows, and the request to switch.
+
+These need only the cluster that follows.  The request is replicated there, and the follower carries it out.
+"""
+
+import asyncio
+import secrets
+from contextlib import suppress
+from typing import Final
+
+from kvnode.pb.follow_pb2 import (
+    FollowRequest,
+    FollowResponse,
+    FollowState,
+    FollowStatusRequest,
+    FollowStatusResponse,
+)
+from kvnode.status import StatusCode
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvclient.follow.errors import FollowError
+from kvclient.methods import Method
+
+__all__ = ["ask_switch", "force_switch", "new_id", "status", "step", "switch"]
+
+_STATUS: Final = Method(
+    "/kvcluster.Follow/Status", FollowStatusRequest.SerializeToString, FollowStatusResponse.FromString, True
+)
+_STEP: Final = Method(
+    "/kvcluster.Follow/Step", FollowRequest.SerializeToString, FollowResponse.FromString, False
+)
+#: A step may delete 50,000 keys, on a slow disk.
+_STEP_TIMEOUT_S: Final = 30.0
+_LOOK_S: Final = 0.05
+#: How long a switch waits for a follower that isn't connected, or has trouble.
+_PATIENCE_S: Final = 5.0
+
+
+def new_id() -> int:
+    return secrets.randbits(63) + 1
+
+
+async def status(client: Client) -> FollowStatusResponse:
+    """Return the cluster's state, and the lag of the member that answers."""
+    try:
+        return await client.call(_STATUS, FollowStatusRequest())
+    except KvClientError as error:
+        if error.code is StatusCode.UNIMPLEMENTED:
+            text = "can't follow a source: it is etcd, or a kvcluster before version 0.2.0"
+            raise FollowError(f"{error.endpoint} {text}.  --endpoints must name the new cluster") from None
+        raise
+
+
+async def step(client: Client, request: FollowRequest) -> FollowResponse:
+    """Put a step through the cluster's log.  Raises FollowError if it would be refused again."""
+    try:
+        return await client.call(_STEP, request, timeout_s=_STEP_TIMEOUT_S)
+    except KvClientError as error:
+        is_final = error.code in (StatusCode.FAILED_PRECONDITION, StatusCode.DATA_LOSS)
+        if is_final and not error.text.startswith("etcdserver: "):
+            raise FollowError(error.text) from None
+        raise
+
+
+async def ask_switch(client: Client, *, skips_hash: bool = False) -> int:
+    """Ask the follower to switch.  Return the ID of the switch under way, or 0 if it is done."""
+    request = FollowRequest(step=FollowRequest.ASK_SWITCH, switch_id=new_id(), skips_hash=skips_hash)
+    return (await step(client, request)).state.switch_id
+
+
+async def force_switch(client: Client) -> FollowState:
+    """Promote the cluster with what it has.  The source is neither asked nor stopped."""
+    await status(client)
+    return (await step(client, FollowRequest(step=FollowRequest.FORCE_SWITCH))).state
+
+
+async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool = False) -> FollowState:
+    """Switch, and return the state afterwards.  If this fails or is cancelled, no switch happens later.
+
+    Raises:
+        FollowError: The switch was refused, or took too long.
+    """
+    loop = asyncio.get_running_loop()
+    deadline_s, patient_s = loop.time() + timeout_s, loop.time() + _PATIENCE_S
+    while (found := await status(client)).state.phase == FollowState.FOLLOWING and found.problem:
+        if loop.time() >= patient_s:
+            raise FollowError(f"can't switch: {found.problem}.  If the source is gone for good, use --force")
+        await asyncio.sleep(_LOOK_S)
+    switch_id = await ask_switch(client, skips_hash=skips_hash)
+    reason = "it was cancelled"
+    try:
+        while loop.time() < deadline_s:
+            with suppress(KvClientError):  # a member may fail, and the switch go on
+                found = await status(client)
+                state = found.state
+                if state.phase == FollowState.SWITCHED:
+                    return state
+                if state.switch_id != switch_id != state.fence_id:
+                    break
+            await asyncio.sleep(_LOOK_S)
+        reason = f"it took more than {timeout_s:g} s" + (f"; {found.problem}" if found.problem else "")
+    except asyncio.CancelledError:
+        await _refuse(client, switch_id, reason)
+        raise
+    state = await _refuse(client, switch_id, reason)
+    if state.phase == FollowState.SWITCHED:
+        return state
+    fenced = ".  The source refuses writes until the follower has reached it" if state.fence_id else ""
+    raise FollowError(f"the switch was refused: {state.refusal}{fenced}")
+
+
+async def _refuse(client: Client, switch_id: int, reason: str) -> FollowState:
+    request = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=switch_id, text=reason)
+    return (await step(client, request)).state

@@ -1,0 +1,52 @@
+"""Sources and new clusters, as real processes."""
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+from kvclient.aio import Client
+from kvtest.processes import ClusterProcesses, MemberFiles
+from kvtest.programs import program
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[..., ClusterProcesses]]:
+    """A function that starts a cluster of kvnode, or of the program with this name."""
+    numbers = count()
+    with ExitStack() as stack:
+
+        def started(
+            kind: str = "kvnode", size: int = 1, tls: MemberFiles | None = None, **flags: str
+        ) -> ClusterProcesses:
+            path = None if kind == "kvnode" else program(kind)
+            if kind != "kvnode" and path is None:
+                pytest.skip(f"no {kind}: `tests/kube/kube build` makes one")
+            directory = tmp_path / f"{kind}-{next(numbers)}"
+            directory.mkdir()
+            # A member's requests time out after 5 s and two election timeouts, which a busy machine needs.
+            given = {"election-timeout": "10000"} if kind == "kvnode" and size == 1 else {}
+            given |= {flag.replace("_", "-"): value for flag, value in flags.items()}
+            members = ClusterProcesses(
+                directory, size, flags=given, tls=tls, command=path and [path], token=directory.name
+            )
+            return stack.enter_context(members)
+
+        yield started
+
+
+@pytest_asyncio.fixture
+async def connect() -> AsyncIterator[Callable[..., Client]]:
+    """A function that returns a client of a cluster or of one member."""
+    async with AsyncExitStack() as stack:
+
+        def connected(to: Any, **options: Any) -> Client:
+            endpoints = to.endpoints if isinstance(to, ClusterProcesses) else to.client_url
+            client = Client(endpoints, timeout_s=60.0, dial_timeout_s=20.0, **options)
+            stack.push_async_callback(client.close)
+            return client
+
+        yield connected

@@ -1,0 +1,111 @@
+"""Runs the follower of `kvctl migrate`, in a task or in a process, and compares two clusters."""
+
+import asyncio
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Self
+
+from kvclient.aio import Client
+from kvclient.errors import KvClientError
+from kvclient.follow import control
+from kvclient.follow.follower import Follower
+from kvclient.keys import everything
+from kvnode.pb.follow_pb2 import FollowState
+
+__all__ = ["FollowerProcess", "caught_up", "contents", "eventually", "following"]
+
+TIMEOUT_S = 90.0
+
+
+async def eventually(condition: Callable[[], Awaitable[Any]], what: str) -> None:
+    """Wait until the condition holds. A failed call counts as "not yet"."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        with suppress(KvClientError):
+            if await condition():
+                return
+        await asyncio.sleep(0.02)
+    raise TimeoutError(f"not within {TIMEOUT_S:g} s: {what}")
+
+
+async def caught_up(source: Client, target: Client) -> None:
+    """Wait until the target has the source's current revision, and each of its endpoints has the follower."""
+
+    async def is_there() -> bool:
+        revision = (await source.range("any", count_only=True)).header.revision
+        found = await control.status(one)
+        is_following = found.state.phase == FollowState.FOLLOWING and not found.problem
+        return is_following and found.header.revision >= revision and found.lag_s < TIMEOUT_S
+
+    for endpoint in target.endpoints:
+        connections = target._connections
+        async with Client(endpoint, tls=connections._tls, credentials=connections._credentials) as one:
+            await eventually(is_there, f"{endpoint} follows")
+
+
+@asynccontextmanager
+async def following(
+    source: Client, target: Client, **options: Any
+) -> AsyncIterator[asyncio.Task[FollowState]]:
+    """Run a follower in a task, and wait until it has caught up."""
+    running = asyncio.create_task(Follower(source, target, **{"max_pause_s": TIMEOUT_S, **options}).run())
+    waiting = asyncio.create_task(caught_up(source, target))
+    try:
+        done, _ = await asyncio.wait((running, waiting), return_when=asyncio.FIRST_COMPLETED)
+        done.pop().result()
+        yield running
+    finally:
+        running.cancel()
+        waiting.cancel()
+        await asyncio.gather(running, waiting, return_exceptions=True)
+
+
+async def contents(client: Client) -> dict[str, Any]:
+    """Return what must be equal on both sides: keys, revision, HashKV, and leases with TTLs and keys."""
+    found = await client.range(everything())
+    hashed = await client.maintenance.hash_kv(timeout_s=TIMEOUT_S)
+    leases = [
+        await client.lease.time_to_live(one.ID, keys=True) for one in (await client.lease.list()).leases
+    ]
+    return {
+        "revision": found.header.revision,
+        "pairs": list(found.kvs),
+        "hash": (hashed.hash, hashed.compact_revision),
+        "leases": {lease.ID: (lease.grantedTTL, sorted(lease.keys)) for lease in leases},
+    }
+
+
+class FollowerProcess:
+    """`kvctl migrate --from`, to be killed and started again."""
+
+    def __init__(self, source: Sequence[str], target: Sequence[str], log_path: Path, *flags: str) -> None:
+        self._command = [sys.executable, "-m", "kvclient", "migrate", "--from", ",".join(source)]
+        self._command += ["--endpoints", ",".join(target), *flags]
+        self.log_path = log_path
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        with self.log_path.open("ab") as log:
+            self.process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+    def wait(self) -> int:
+        assert self.process is not None
+        return self.process.wait(TIMEOUT_S)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.kill()
+        if kind is not None:
+            print(self.log_path.read_text())
