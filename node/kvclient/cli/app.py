@@ -250,15 +250,15 @@ class LazyGroup(click.Group):
     ) -> None:
         """``lazy`` maps a command's name to its ``module:attribute`` and one line of help."""
         super().__init__(name, **settings)
-        self._lazy = lazy or {}
+        self.lazy_commands = lazy or {}
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted({*self._lazy, *super().list_commands(ctx)})
+        return sorted({*self.lazy_commands, *super().list_commands(ctx)})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in self._lazy:
+        if cmd_name not in self.lazy_commands:
             return super().get_command(ctx, cmd_name)
-        return _command(self._lazy[cmd_name][0])
+        return _command(self.lazy_commands[cmd_name][0])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         return super().parse_args(ctx, without_truth_values(self.params, args))
@@ -288,8 +288,8 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         rows = []
         for name in self.list_commands(ctx):
-            if name in self._lazy:
-                rows.append((name, self._lazy[name][1]))
+            if name in self.lazy_commands:
+                rows.append((name, self.lazy_commands[name][1]))
             elif (command := self.get_command(ctx, name)) is not None:
                 rows.append((name, command.get_short_help_str(80)))
         with formatter.section("Commands"):
