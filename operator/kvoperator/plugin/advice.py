@@ -1,0 +1,99 @@
+"""What is wrong with a cluster, and what to do about it."""
+
+import re
+from typing import Final, NamedTuple
+
+from kvoperator.plugin.cluster import Cluster, condition_of
+from kvoperator.plugin.kubectl import Json, at
+
+__all__ = ["Problem", "for_plugin", "problems_of"]
+
+_BAD_IF_TRUE: Final = ("SpecInvalid", "Paused", "Degraded")
+_NEVER_BAD: Final = ("Progressing", "Hibernated")
+_NORMAL: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
+
+_RENEW: Final = "Correct or renew the Secret. Members load it without a restart, so don't restart them."
+_ADVICE: Final = {
+    "SecretMissing": "Create the Secret, or correct its name in the spec.",
+    "ImagePullFailed": "Check spec.version, spec.image and spec.imagePullSecrets.",
+    "StorageClassMissing": "Create the storage class, or create the cluster again with another one.",
+    "Unschedulable": "Add nodes, or change spec.resources or spec.podTemplate.",
+    "OutOfMemory": "Raise the memory limit in spec.resources.",
+    "OutOfSpace": "Delete keys and compact, or raise spec.config.quota and spec.storage.size.",
+    "Unreachable": "Check network policies, DNS and the members' logs.",
+    "QuorumLost": "Bring the pods or nodes back. If they are gone for good: "
+    "kubectl kv recover -c {name} -n {namespace}",
+    "SpecInvalid": "Nothing is repaired until you correct it: kubectl edit kvcluster {name} -n {namespace}",
+    "Paused": "To let the operator work again, unset spec.paused.",
+    "SharedAuthority": "Use separate authorities for clients and members, or set spec.tls.peer.hostName.",
+    **dict.fromkeys(
+        ("CrashLoop", "InitFailed"), "To collect the logs: kubectl kv report {name} -n {namespace}"
+    ),
+    **dict.fromkeys(
+        ("MembersUnhealthy", "MountFailed", "ContainerFailed", "DeadlineExceeded"),
+        "For details: kubectl describe pods -l kvcluster.dev/cluster={name} -n {namespace}",
+    ),
+    **dict.fromkeys(
+        ("ProvisioningFailed", "VolumePending"),
+        "For details: kubectl describe pvc -l kvcluster.dev/cluster={name} -n {namespace}",
+    ),
+    **dict.fromkeys(
+        ("BackupFailing", "BackupLagging", "BackupOverdue", "BackupPodFailed", "ProofFailed"),
+        "For details: kubectl logs {name}-archiver-0 -n {namespace}",
+    ),
+    **dict.fromkeys(
+        ("CertificateExpiring", "CertificateExpired", "CertificateInvalid", "KeyMismatch"), _RENEW
+    ),
+    **dict.fromkeys(("AuthorityExpiring", "AuthorityExpired", "WrongAuthority"), _RENEW),
+    **dict.fromkeys(("WrongCertificateName", "WrongCertificateUsage"), _RENEW),
+}
+
+
+class Problem(NamedTuple):
+    reason: str
+    message: str
+    advice: str = ""
+
+
+def for_plugin(message: str) -> str:
+    """Leave out the operator's advice for people who don't have the plugin."""
+    return re.sub(r"\. Without the plugin: kubectl annotate .*?(?=\. |; |$)", "", message)
+
+
+def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> list[Problem]:
+    found = []
+    if not cluster.is_observed:
+        advice = "If this lasts, check that the operator runs, and that it watches this namespace."
+        found.append(Problem("NotObserved", "the operator has not seen the present spec yet", advice))
+    # Ready comes first, because it has the most exact reason. Others often repeat its message.
+    conditions = sorted(cluster.status("conditions") or (), key=lambda one: one["type"] != "Ready")
+    for one in filter(_is_bad, conditions):
+        reason, message = one.get("reason", ""), for_plugin(one.get("message", ""))
+        if not any(message in other.message or reason == other.reason for other in found):
+            advice = "" if "kubectl " in message else _ADVICE.get(reason, "")
+            found.append(
+                Problem(reason, message, advice.format(name=cluster.name, namespace=cluster.namespace))
+            )
+        elif repeated := [other for other in found if reason == other.reason and other.message in message]:
+            has_command = "kubectl " in message
+            longer = repeated[0]._replace(message=message, advice="" if has_command else repeated[0].advice)
+            found[found.index(repeated[0])] = longer
+    for user in users:
+        ready = condition_of(user, "Ready")
+        if ready.get("status") == "False" and cluster.holds("Available"):
+            found.append(
+                Problem(ready.get("reason", ""), f"KVUser {user['metadata']['name']}: {ready.get('message')}")
+            )
+    if snapshots and at(snapshots[-1], "status", "phase") == "Failed":
+        message = f"KVSnapshot {snapshots[-1]['metadata']['name']}: {at(snapshots[-1], 'status', 'message')}"
+        found.append(Problem("SnapshotFailed", message))
+    return found
+
+
+def _is_bad(condition: Json) -> bool:
+    kind, status = condition["type"], condition.get("status")
+    if kind in _NEVER_BAD or condition.get("reason") in _NORMAL:
+        return False
+    if kind in _BAD_IF_TRUE:
+        return status == "True"
+    return status == "False" or (status == "Unknown" and kind in ("Ready", "Available"))

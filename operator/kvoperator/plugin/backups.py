@@ -1,0 +1,132 @@
+"""backup: takes a backup now. kvctl's subcommands of the same name work too."""
+
+from typing import Final
+
+import click
+from kvclient.cli.app import LazyGroup
+from kvclient.cli.backup import backup as of_kvctl
+from kvclient.cli.session import CommandFailedError
+from kvclient.output.go_text import size
+
+from kvoperator.model import names
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.kubectl import SNAPSHOTS, Json, at
+from kvoperator.plugin.lifecycle import new_token
+from kvoperator.plugin.options import CLUSTER_ARGUMENT
+from kvoperator.plugin.places import with_place
+from kvoperator.plugin.session import plugin_session
+from kvoperator.plugin.waiting import Patience, note, require_operator, waits
+
+__all__ = ["backup"]
+
+_BACKUP_NOW: Final = f"{names.GROUP}/backup-now"
+
+
+@click.command("now")
+@CLUSTER_ARGUMENT
+@with_place("--to", "Create a KVSnapshot with this target")
+@click.option("--name", "snapshot_name", metavar="NAME", help="Name of the KVSnapshot.  [default: a new one]")
+@waits
+def now(name: str | None, place: Json | None, snapshot_name: str | None, patience: Patience) -> None:
+    """Take a backup now, and wait until it is stored.
+
+    Without --to, it goes into the archive of spec.backup. If the cluster has none, it becomes a KVSnapshot
+    with the settings of the last one that succeeded.
+    """
+    cluster = plugin_session().choose(name)
+    if place is None and cluster.spec.get("backup"):
+        if snapshot_name:
+            raise click.UsageError("--name needs --to: backups in the archive have no names")
+        _into_archive(cluster, patience)
+        return
+    if cluster.spec.get("hibernated"):
+        require_operator(cluster)
+    spec = {"target": place} if place else _last_settings(cluster)
+    metadata = {"name": snapshot_name} if snapshot_name else {"generateName": f"{cluster.name}-"}
+    manifest = {"apiVersion": names.API_VERSION, "kind": "KVSnapshot", "metadata": metadata}
+    made = cluster.kubectl.create({**manifest, "spec": {**spec, "clusterRef": {"name": cluster.name}}})
+    _await_snapshot(cluster, made["metadata"]["name"], patience)
+
+
+def _last_settings(cluster: Cluster) -> Json:
+    for snapshot in reversed(cluster.own(SNAPSHOTS)):
+        if at(snapshot, "status", "phase") == "Succeeded":
+            note(f"Using the settings of KVSnapshot {snapshot['metadata']['name']}.")
+            return dict(snapshot["spec"])
+    raise CommandFailedError(
+        f"{cluster} has no spec.backup and no earlier KVSnapshot. Say where to store the backup, "
+        "for example with --to pvc://CLAIM or --to s3://BUCKET"
+    )
+
+
+def _await_snapshot(cluster: Cluster, name: str, patience: Patience) -> None:
+    status: Json = {}
+
+    def look() -> tuple[bool, str]:
+        live = cluster.kubectl.find(SNAPSHOTS, name)
+        if live is None:
+            raise CommandFailedError(f"KVSnapshot {name} was deleted")
+        status.update({"message": "", **(live.get("status") or {})})
+        if status.get("phase") == "Failed":
+            raise CommandFailedError(f"KVSnapshot {name} has failed: {status['message']}")
+        state = ": ".join(filter(None, (status.get("phase"), status["message"])))
+        return status.get("phase") == "Succeeded", state or "waiting for the operator"
+
+    if patience.until(
+        look, afterwards=f"To see how far it is: kubectl get kvsnapshot {name} -n {cluster.namespace}"
+    ):
+        file = status.get("artifact") or {}
+        click.echo(f"KVSnapshot {name} has revision {file.get('revision')}, in {size(file.get('bytes', 0))}:")
+        click.echo(file.get("uri"))
+
+
+def _into_archive(cluster: Cluster, patience: Patience) -> None:
+    require_operator(cluster)
+    token = new_token()
+    cluster.annotate(_BACKUP_NOW, token)
+    problems = {cluster.condition("BackupReady").get("message")}
+
+    def is_done(latest: Cluster) -> bool:
+        # If somebody else has asked meanwhile, their backup is later than this request, and answers it too.
+        if latest.status("backup", "lastRequest") == (latest.annotation(_BACKUP_NOW) or token):
+            return True
+        health = latest.condition("BackupReady")
+        if not latest.spec.get("backup"):
+            raise CommandFailedError(f"somebody has removed spec.backup from {latest}")
+        if health.get("reason") == "BackupFailing" and health.get("message") not in problems:
+            raise CommandFailedError(
+                f"the backup has failed, and will be tried again: {health.get('message')}"
+            )
+        return False
+
+    if cluster.condition("BackupReady").get("status") == "False":
+        note(f"Backups have a problem: {cluster.condition('BackupReady').get('message')}")
+    if done := patience.for_cluster(cluster, is_done):
+        click.echo(f"The archive has revision {done.status('backup', 'lastSuccessRevision')}:")
+        click.echo(done.status("backup", "location"))
+
+
+class _Backup(LazyGroup):
+    """Whatever isn't exactly the name of a subcommand belongs to ``now``."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not ctx.resilient_parsing and not self.make_parser(ctx).parse_args(list(args))[1]:
+            args = [*args, "now"]  # there are only options such as -n
+        return super().parse_args(ctx, args)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] in self.commands:
+            return args[0], self.commands[args[0]], args[1:]
+        return "now", self.commands["now"], args
+
+
+backup = _Backup(
+    "backup",
+    commands={**of_kvctl.commands, "now": now},
+    context_settings={"ignore_unknown_options": True},
+    subcommand_metavar="[CLUSTER] | COMMAND [ARGS]...",
+    help="Take a backup now: `backup` is short for `backup now`.\n\n"
+    "The other commands are kvctl's. They run on this machine, with an archive that it can reach.",
+)

@@ -1,0 +1,214 @@
+"""Port-forwards to the members.
+
+`kubectl port-forward` ends, or stops working, when its pod is replaced or a connection is reset. So clients
+connect to a local port that stays, and a new kubectl starts behind it whenever one is needed.
+"""
+
+import contextlib
+import queue
+import re
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvoperator.model import names
+from kvoperator.plugin.kubectl import Kubectl
+
+__all__ = ["Forwards"]
+
+_HOST: Final = "127.0.0.1"
+_START_S: Final = 30.0
+_STRAGGLER_S: Final = 2.0
+"""The wait for further forwards after the first one. Kubernetes needs 30 s to give up on a lost node."""
+_RETRY_S: Final = 1.0
+"""The pause after a failed start, so that a client's retries don't flood the API server."""
+_SILENT_S: Final = 4.0
+"""A forward is replaced if a client gives up after so long without a byte. Less than the dial timeout."""
+_GUARD: Final = 'exec 3<&0; (read _ <&3; kill 0) >/dev/null 2>&1 & exec "$@" </dev/null 3<&-'
+"""Runs a command until standard input closes. So kubectl ends even if the plugin is killed."""
+
+
+def _in_background(work: Callable[..., object], *arguments: object) -> None:
+    threading.Thread(target=work, args=arguments, daemon=True).start()
+
+
+class _Process:
+    """One run of `kubectl port-forward`."""
+
+    def __init__(self, kubectl: Kubectl, pod: str) -> None:
+        command = kubectl.command("port-forward", f"--address={_HOST}", f"pod/{pod}", f":{names.CLIENT_PORT}")
+        # In a session of its own, it outlives Ctrl-C. The client can then still release a lock.
+        self._process = subprocess.Popen(
+            ["sh", "-c", _GUARD, "sh", *command],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+        self.port = 0
+        self.error = ""
+        self.started = threading.Event()
+        self.ended = threading.Event()
+        self.is_stopped = False
+        _in_background(self._read)
+
+    def stop(self) -> None:
+        self.is_stopped = True
+        assert self._process.stdin is not None
+        self._process.stdin.close()
+
+    def _read(self) -> None:
+        assert self._process.stdout is not None
+        with self._process.stdout as lines:
+            for raw in lines:
+                line = raw.decode(errors="replace").strip()
+                if found := re.match(rf"Forwarding from {_HOST}:(\d+)", line):
+                    self.port, self.error = int(found[1]), ""
+                    self.started.set()
+                elif self.port and "connection refused" in line:
+                    self.error = "its pod runs, but the member doesn't listen"
+                elif line and not line.startswith("Handling connection") and not (self.port and self.error):
+                    self.error = re.sub(r"^(error: |Error from server:? |E\d{4} .*?\] )", "", line)
+        self.stop()
+        self._process.wait()
+        self.started.set()
+        self.ended.set()
+
+
+class _Forward:
+    """The local port of one member."""
+
+    def __init__(self, kubectl: Kubectl, pod: str) -> None:
+        self._kubectl, self._pod = kubectl, pod
+        self._lock = threading.Lock()
+        self._process: _Process | None = None
+        self._retry_at_s = 0.0
+        self._is_closed = False
+        self.failure = ""
+        self._listener = socket.create_server((_HOST, 0))
+        self.address = f"{_HOST}:{self._listener.getsockname()[1]}"
+        _in_background(self._accept)
+
+    def open(self) -> _Process | None:
+        """The kubectl that forwards now. None if it doesn't start; `failure` then says why."""
+        with self._lock:
+            if self._process is not None and not self._process.is_stopped:
+                return self._process
+            if self._is_closed or time.monotonic() < self._retry_at_s:
+                return None
+            self.failure = "kubectl port-forward is still connecting; check the pod's node"
+            process = self._process = _Process(self._kubectl, self._pod)
+            process.started.wait(_START_S)
+            if process.port and not self._is_closed:
+                self.failure = ""
+                return process
+            process.stop()
+            self.failure = f"kubectl port-forward: {process.error or f'no answer in {_START_S:.0f} s'}"
+            self._retry_at_s = time.monotonic() + _RETRY_S
+            return None
+
+    def close(self) -> None:
+        self._is_closed = True
+        _shut(self._listener, socket.SHUT_RDWR)
+        self._listener.close()
+        if self._process is not None:
+            self._process.stop()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):  # the listener is closed
+            while True:
+                _in_background(self._serve, self._listener.accept()[0])
+
+    def _serve(self, client: socket.socket) -> None:
+        with client, socket.socket() as member:
+            process = self.open()
+            if process is not None and not self._relay(client, member, process):
+                process.ended.wait(0.5)  # for its message
+                self.failure = process.error and f"kubectl port-forward: {process.error}"
+                process.stop()
+            _shut(client, socket.SHUT_RDWR)
+
+    def _relay(self, client: socket.socket, member: socket.socket, process: _Process) -> bool:
+        """Copy both ways until one side closes. Return False if the forward seems to lead nowhere."""
+        begun_s, has_left = time.monotonic(), threading.Event()
+
+        def send() -> None:
+            _copy(client, member)
+            has_left.set()
+            _shut(member, socket.SHUT_RDWR)
+
+        try:
+            member.connect((_HOST, process.port))
+            for side in (client, member):
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            _in_background(send)
+            if member.recv(1, socket.MSG_PEEK):
+                self.failure = ""
+                _copy(member, client)
+                return True
+        except OSError:
+            pass
+        return has_left.is_set() and time.monotonic() - begun_s < _SILENT_S
+
+
+def _copy(source: socket.socket, sink: socket.socket) -> None:
+    with contextlib.suppress(OSError):
+        while data := source.recv(1 << 18):
+            sink.sendall(data)
+
+
+def _shut(connection: socket.socket, how: int) -> None:
+    with contextlib.suppress(OSError):
+        connection.shutdown(how)
+
+
+class Forwards:
+    """The `Tunnel` to all members of a cluster, including those that join later."""
+
+    def __init__(self, kubectl: Kubectl, cluster: str, namespace: str) -> None:
+        self._kubectl, self._cluster, self._namespace = kubectl, cluster, namespace
+        self._forwards: dict[str, _Forward] = {}
+        self._lock = threading.Lock()
+
+    def start(self, pods: Sequence[str]) -> dict[str, str]:
+        """Start forwards side by side. Return why each pod has none yet; empty for those that have one."""
+        results = queue.SimpleQueue[tuple[str, object]]()
+        for pod in pods:
+            _in_background(lambda pod: results.put((pod, self._of_pod(pod).open())), pod)
+        started, deadline_s = set(), time.monotonic() + _START_S + 1
+        with contextlib.suppress(queue.Empty):
+            for _ in pods:
+                pod, process = results.get(timeout=max(0, deadline_s - time.monotonic()))
+                if process is not None:
+                    started.add(pod)
+                    deadline_s = min(deadline_s, time.monotonic() + _STRAGGLER_S)
+        return {pod: "" if pod in started else self._of_pod(pod).failure or "no answer" for pod in pods}
+
+    def local_address(self, target: str) -> str | None:
+        forward = self._of_target(target)
+        return forward.address if forward else None
+
+    def failure(self, target: str) -> str:
+        forward = self._of_target(target)
+        return forward.failure if forward else ""
+
+    def close(self) -> None:
+        with self._lock:
+            for forward in self._forwards.values():
+                forward.close()
+
+    def _of_target(self, target: str) -> _Forward | None:
+        ordinal = names.ordinal_of_url(self._cluster, self._namespace, f"//{target}")
+        # A short name such as demo-0 may be a host near the user, for example the destination of a mirror.
+        if ordinal is None or f".{self._namespace}.svc" not in target:
+            return None
+        return self._of_pod(names.pod_name(self._cluster, ordinal))
+
+    def _of_pod(self, pod: str) -> _Forward:
+        with self._lock:
+            if pod not in self._forwards:
+                self._forwards[pod] = _Forward(self._kubectl, pod)
+            return self._forwards[pod]

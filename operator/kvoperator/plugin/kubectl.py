@@ -1,0 +1,131 @@
+"""Runs the user's kubectl. Objects go to it through standard input, so no command line has a secret."""
+
+import json
+import re
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from kvclient.cli.session import CommandFailedError
+
+from kvoperator.model.names import GROUP, VERSION
+
+__all__ = ["CLUSTERS", "SNAPSHOTS", "USERS", "Json", "Kubectl", "KubectlError", "at"]
+
+Json = dict[str, Any]
+
+CLUSTERS: Final = f"kvclusters.{VERSION}.{GROUP}"
+SNAPSHOTS: Final = f"kvsnapshots.{VERSION}.{GROUP}"
+USERS: Final = f"kvusers.{VERSION}.{GROUP}"
+
+_SILENCE_S: Final = 3.0
+"""If kubectl takes longer, the user gets to see its messages: a login plugin may be waiting for an answer."""
+_LOG_LINE: Final = re.compile(r"[EWI]\d{4} [\d:.]+ +\d+ \S+\] ")
+
+
+class KubectlError(CommandFailedError):
+    """kubectl has failed. The text is its message."""
+
+    @property
+    def is_forbidden(self) -> bool:
+        return "(Forbidden)" in str(self)
+
+
+def at(value: Any, *path: str) -> Any:
+    """The field at this path; None if it is missing."""
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
+@dataclass
+class Kubectl:
+    options: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """The values of kubectl's own options, such as ``namespace``."""
+    is_quiet: bool = False
+    """Never read from or write to the terminal."""
+
+    def command(self, *arguments: str) -> list[str]:
+        options = [f"--{name}={value}" for name, values in self.options.items() for value in values]
+        return ["kubectl", *options, *arguments]
+
+    def keep_context(self) -> None:
+        """Stay with the present context, even if the user switches to another one while a command runs."""
+        if "context" not in self.options:
+            try:
+                self.options["context"] = (self.run("config", "current-context").strip(),)
+            except KubectlError:
+                self.options["context"] = ()  # in a pod, kubectl needs none
+
+    def run(self, *arguments: str, stdin: object = None) -> str:
+        """Return kubectl's output. ``stdin`` is sent as JSON."""
+        may_ask = not self.is_quiet and sys.stdin is not None and sys.stdin.isatty()
+        try:
+            process = subprocess.Popen(
+                self.command(*arguments),
+                stdin=subprocess.PIPE if stdin is not None else None if may_ask else subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+            )
+        except FileNotFoundError:
+            raise CommandFailedError("kubectl is not in PATH; this plugin needs it") from None
+        with process:
+            try:
+                output, errors = self._wait(process, None if stdin is None else json.dumps(stdin).encode())
+            finally:
+                process.kill()
+        if process.returncode:
+            raise KubectlError(_message(errors.decode(errors="replace"), process.returncode))
+        return output.decode(errors="replace")
+
+    def _wait(self, process: "subprocess.Popen[bytes]", sent: bytes | None) -> tuple[bytes, bytes]:
+        if sent is not None or self.is_quiet:
+            return process.communicate(sent)
+        shown = 0
+        while True:
+            try:
+                return process.communicate(timeout=_SILENCE_S)
+            except subprocess.TimeoutExpired as waiting:
+                errors = waiting.stderr or b""
+                print(errors[shown:].decode(errors="replace"), end="", file=sys.stderr, flush=True)
+                shown = len(errors)
+
+    def find(self, kind: str, name: str) -> Json | None:
+        return next(iter(self.named(kind, name)), None)
+
+    def named(self, kind: str, *names: str) -> list[Json]:
+        """Those of the objects that exist."""
+        return (
+            self._objects("get", "--output=json", "--ignore-not-found", "--", kind, *names) if names else []
+        )
+
+    def all(self, kind: str, *options: str) -> list[Json]:
+        return self._objects("get", kind, "--output=json", *options)
+
+    def create(self, manifest: Json, *options: str) -> Json:
+        return self._objects("create", "--filename=-", "--output=json", *options, stdin=manifest)[0]
+
+    def patch(self, kind: str, live: Json, change: Json) -> Json:
+        """Change this very object, and not one that has taken its name meanwhile."""
+        metadata = live["metadata"]
+        patch = json.dumps({**change, "metadata": {**change.get("metadata", {}), "uid": metadata["uid"]}})
+        return self._objects("patch", kind, metadata["name"], "--type=merge", "-p", patch, "--output=json")[0]
+
+    def _objects(self, *arguments: str, stdin: object = None) -> list[Json]:
+        text = self.run(*arguments, stdin=stdin)
+        if not text.strip():
+            return []
+        try:
+            found = json.loads(text)
+        except ValueError:
+            raise KubectlError(f"the output of kubectl {arguments[0]} is not JSON") from None
+        return list(found["items"]) if "items" in found else [found]
+
+
+def _message(errors: str, code: int) -> str:
+    lines = [line for line in errors.splitlines() if line.strip()]
+    text = "\n".join([line for line in lines if not _LOG_LINE.match(line)] or lines[-1:])
+    if re.search(r"doesn't have a resource type \"kv", text):
+        return f"this Kubernetes doesn't know {GROUP}/{VERSION}; install or upgrade the operator"
+    return text.removeprefix("error: ").removeprefix("Error from server ") or f"kubectl exited with {code}"

@@ -1,0 +1,208 @@
+"""replace, recover, detach and adopt: the requests about members and their volumes."""
+
+import re
+
+import click
+from kvclient.cli.session import CommandFailedError
+
+from kvoperator.model import names
+from kvoperator.model.conditions import Reason
+from kvoperator.model.status import OperationType
+from kvoperator.plugin.advice import for_plugin
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION
+from kvoperator.plugin.requests import request
+from kvoperator.plugin.session import plugin_session
+from kvoperator.plugin.waiting import YES, Patience, confirm, require_operator, waits
+
+__all__ = ["adopt", "detach", "recover", "replace"]
+
+_MEMBER = click.argument("member", shell_complete=MEMBER_COMPLETION)
+
+
+def _cluster_of(member: str) -> tuple[Cluster, str]:
+    """A member's name contains the cluster's."""
+    found = re.fullmatch(r"(?:pods?/)?((.+)-(?:0|[1-9][0-9]*))", member)
+    if found is None:
+        raise click.UsageError(f"MEMBER is the name of a pod, such as demo-1, and not {member!r}")
+    cluster = plugin_session().choose(found[2])
+    require_operator(cluster)
+    return cluster, found[1]
+
+
+def _no_member(cluster: Cluster, member: str) -> CommandFailedError:
+    return CommandFailedError(
+        f"{cluster} has no member {member}; its members are {', '.join(cluster.members) or 'not known'}"
+    )
+
+
+def _is_busy(cluster: Cluster, kind: OperationType, member: str) -> bool:
+    return bool(
+        cluster.status("operation", "type") == kind and cluster.status("operation", "target") == member
+    )
+
+
+def _ids(cluster: Cluster) -> set[str]:
+    return {one["id"] for one in cluster.members.values() if one.get("id")}
+
+
+@click.command("replace")
+@_MEMBER
+@YES
+@waits
+def replace(member: str, yes: bool, patience: Patience) -> None:
+    """Remove MEMBER, delete its volume, and add a new member of the same name.
+
+    Use this if the member's node is gone for good, or its data is damaged. The new member copies the data
+    from the others, so the cluster needs a quorum.
+    """
+    cluster, member = _cluster_of(member)
+    if member not in cluster.members:
+        raise _no_member(cluster, member)
+    if not cluster.holds("Available"):
+        raise CommandFailedError(
+            f"{cluster} has no quorum, and a replacement needs one. To see what you can do: "
+            + cluster.command(f"status {cluster.name}")
+        )
+    if len(cluster.members) == 1:
+        raise CommandFailedError(
+            f"{member} is the only member, so no other has the data. Scale the cluster to 3 first"
+        )
+    old_id = cluster.members[member].get("id")
+    confirm(
+        cluster,
+        f"this deletes the volume of {member}. A new member copies the data from the others.",
+        yes=yes,
+    )
+
+    def is_done(now: Cluster) -> bool:
+        new = now.members.get(member, {})
+        is_serving = (new.get("role"), new.get("health")) == ("Voter", "Healthy")
+        return is_serving and new.get("id") != old_id and not _is_busy(now, OperationType.REPLACE, member)
+
+    done = request(
+        cluster,
+        names.ANNOTATION_REPLACE_MEMBER,
+        member,
+        patience,
+        has_begun=lambda now: _is_busy(now, OperationType.REPLACE, member) or old_id not in _ids(now),
+        is_done=is_done,
+    )
+    if done:
+        click.echo(f"Replaced {member}. The new member {done.members[member].get('id')} votes.")
+
+
+@click.command("recover")
+@click.argument("member", required=False, shell_complete=MEMBER_COMPLETION)
+@YES
+@waits
+def recover(member: str | None, yes: bool, patience: Patience) -> None:
+    """Continue from MEMBER alone after the quorum is lost for good, and grow again.
+
+    You lose the other members, and all writes that only they had. Switch off unreachable nodes first. Without
+    MEMBER, this takes the one that the operator advises: it has applied the most.
+    """
+    if member is None:
+        cluster = plugin_session().cluster
+        require_operator(cluster)
+    else:
+        cluster, member = _cluster_of(member)
+    message = str(cluster.condition("Available").get("message", ""))
+    is_under_way = cluster.status("operation", "type") == OperationType.RECOVER
+    if cluster.holds("Available") and not is_under_way:
+        raise CommandFailedError(f"{cluster} has a quorum, so there is nothing to recover from")
+    if member is None:
+        advised = re.search(rf"{names.ANNOTATION_RECOVER_FROM}=([\w.-]*\d)", message)
+        if advised is None:
+            raise CommandFailedError(
+                "the operator advises no member; it first gives the pods a minute to come back. "
+                f"Try again later, or name a member. Its status says: {for_plugin(message)}"
+            )
+        member = advised[1]
+    elif member not in cluster.members and not is_under_way:
+        raise _no_member(cluster, member)
+    chosen: str = member
+    others = {name: one.get("id") for name, one in cluster.members.items() if name != chosen}
+    applied = re.search(r"Applied log entries: .*?\d(?=\. |$)", message)
+    confirm(
+        cluster,
+        f"this continues from {chosen} alone, and deletes the volumes of "
+        f"{', '.join(others) or 'all other members'}. Writes that only they had are lost. "
+        "Switch off unreachable nodes first: members that still run there "
+        f"could go on accepting writes.{f' {applied[0]}.' if applied else ''}",
+        yes=yes,
+    )
+
+    def is_alone(now: Cluster) -> bool:
+        return now.holds("Available") and not _ids(now) & set(others.values())
+
+    done = request(
+        cluster,
+        names.ANNOTATION_RECOVER_FROM,
+        chosen,
+        patience,
+        has_begun=lambda now: _is_busy(now, OperationType.RECOVER, chosen) or is_alone(now),
+        is_done=lambda now: now.is_settled,
+    )
+    if done:
+        click.echo(f"Recovered {done} from {chosen}. Members: {len(done.members)}.")
+
+
+@click.command("detach")
+@_MEMBER
+@YES
+@waits
+def detach(member: str, yes: bool, patience: Patience) -> None:
+    """Make a copied cluster independent of its original, with the data on the volume of MEMBER.
+
+    The other copied volumes are deleted. Wait until the backup tool has restored the volumes.
+    """
+    cluster, member = _cluster_of(member)
+    if cluster.reason not in (Reason.COPY, Reason.DETACHING, Reason.FOREIGN_VOLUME):
+        raise CommandFailedError(f"{cluster} is not a copy; its status is {cluster.reason or 'missing'}")
+    confirm(cluster, f"this keeps the data of {member}, and deletes the other copied volumes.", yes=yes)
+    done = request(
+        cluster,
+        names.ANNOTATION_DETACH_FROM,
+        member,
+        patience,
+        has_begun=lambda now: now.reason not in (Reason.COPY, Reason.FOREIGN_VOLUME),
+        is_done=lambda now: now.is_settled,
+    )
+    if done:
+        click.echo(
+            f"Detached {done} with the data of {member}. Its cluster ID is {done.status('clusterID')}."
+        )
+
+
+@click.command("adopt")
+@CLUSTER_ARGUMENT
+@YES
+@waits
+def adopt(name: str | None, yes: bool, patience: Patience) -> None:
+    """Let a new KVCluster continue with the volumes that an earlier one of the same name has left."""
+    cluster = plugin_session().choose(name)
+    require_operator(cluster)
+    message = str(cluster.condition("Ready").get("message", ""))
+    former = re.search(rf"{names.ANNOTATION_ADOPT_VOLUMES}=(\S+)", message)
+    if former is None:
+        raise CommandFailedError(
+            f"{cluster} has no volumes to adopt; its status is {cluster.reason or 'missing'}"
+        )
+    if "copied from another namespace" in message:
+        confirm(
+            cluster,
+            "if these volumes were copied from another namespace, their members will disturb the original. "
+            "Use detach for a copy.",
+            yes=yes,
+        )
+    done = request(
+        cluster,
+        names.ANNOTATION_ADOPT_VOLUMES,
+        former[1],
+        patience,
+        has_begun=lambda now: now.reason != Reason.FOREIGN_VOLUME,
+        is_done=lambda now: now.is_settled,
+    )
+    if done:
+        click.echo(f"{done} continues with the data of cluster {done.status('clusterID')}.")

@@ -1,0 +1,95 @@
+"""The options and arguments that say which cluster is meant, and their completions."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+from kvclient.cli.session import CommandFailedError
+
+from kvoperator.plugin.cluster import find_cluster
+from kvoperator.plugin.kubectl import CLUSTERS, USERS
+from kvoperator.plugin.session import ClusterSession
+
+__all__ = ["CLUSTER_ARGUMENT", "MEMBER_COMPLETION", "cluster_options", "completing_names"]
+
+Completer = Callable[[click.Context, click.Parameter, str], list[str]]
+
+_COMPLETION_TIMEOUT: Final = "3s"
+
+
+def _completing(ask: Callable[[ClusterSession], list[str]]) -> Completer:
+    def complete(ctx: click.Context, _: click.Parameter, begun: str) -> list[str]:
+        session = ctx.ensure_object(ClusterSession)
+        session.kubectl.is_quiet = True
+        session.kubectl.options.setdefault("request-timeout", (_COMPLETION_TIMEOUT,))
+        try:
+            return [name for name in ask(session) if name.startswith(begun)]
+        except CommandFailedError:
+            return []
+
+    return complete
+
+
+def completing_names(kind: str) -> Completer:
+    return _completing(lambda session: [one["metadata"]["name"] for one in session.kubectl.all(kind)])
+
+
+def _members(session: ClusterSession) -> list[str]:
+    if session.kvcluster:
+        return list(find_cluster(session.kubectl, session.kvcluster).members)
+    clusters = session.kubectl.all(CLUSTERS)
+    return [one["name"] for cluster in clusters for one in cluster.get("status", {}).get("members", ())]
+
+
+def _contexts(session: ClusterSession) -> list[str]:
+    return session.kubectl.run("config", "get-contexts", "--output=name").splitlines()
+
+
+MEMBER_COMPLETION: Final = _completing(_members)
+CLUSTER_ARGUMENT: Final = click.argument(
+    "name", metavar="[CLUSTER]", required=False, shell_complete=completing_names(CLUSTERS)
+)
+
+
+def _for_kubectl(ctx: click.Context, param: click.Parameter, value: str | tuple[str, ...] | None) -> None:
+    if value:
+        values = (value,) if isinstance(value, str) else value
+        ctx.ensure_object(ClusterSession).kubectl.options[param.opts[-1].removeprefix("--")] = values
+
+
+def _for_session(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+    if value == "":
+        # Perhaps a script's variable is unset. The default may be another cluster, or root.
+        raise click.BadParameter("the name is empty")
+    if value:
+        setattr(ctx.ensure_object(ClusterSession), param.name or "", value)
+
+
+def cluster_options() -> list[click.Option]:
+    """They work before and after a command's name."""
+
+    def option(*names: str, text: str, callback: Any = _for_kubectl, **settings: Any) -> click.Option:
+        settings.setdefault("metavar", "NAME")
+        return click.Option(list(names), expose_value=False, callback=callback, help=text, **settings)
+
+    return [
+        option(
+            "-c",
+            "--kvcluster",
+            text="The KVCluster.  [default: the only one in the namespace]",
+            callback=_for_session,
+            shell_complete=completing_names(CLUSTERS),
+        ),
+        option(
+            "--kvuser",
+            text="Log in with the Secret of this KVUser.  [default: as the operator does]",
+            callback=_for_session,
+            shell_complete=completing_names(USERS),
+        ),
+        option("-n", "--namespace", text="As in kubectl.", shell_complete=completing_names("namespaces")),
+        option("--context", text="As in kubectl.", shell_complete=_completing(_contexts)),
+        option("--kubeconfig", text="As in kubectl.", metavar="FILE", type=click.Path()),
+        option("--as", "impersonated", text="As in kubectl."),
+        option("--as-group", text="As in kubectl.", multiple=True),
+        option("--request-timeout", text="As in kubectl.", metavar="DURATION"),
+    ]

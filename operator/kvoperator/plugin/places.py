@@ -1,0 +1,67 @@
+"""Turns a URL and options into the ``target`` of a KVSnapshot."""
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, Final
+
+import click
+
+from kvoperator.model.places import SCHEMES
+from kvoperator.plugin.kubectl import Json
+
+__all__ = ["with_place"]
+
+_FORMS: Final = "pvc://CLAIM/FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://ACCOUNT/CONTAINER/FOLDER"
+_FIELDS: Final = {
+    "credentials_secret": "credentialsSecretName",
+    "ca_secret": "caSecretName",
+    "store_endpoint": "endpoint",
+    "store_region": "region",
+}
+
+
+def with_place(flag: str, text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Give a command the argument ``place``, which is None without ``flag``."""
+
+    def decorate(command: Callable[..., None]) -> Callable[..., None]:
+        @click.option(flag, "url", metavar="URL", help=f"{text}: {_FORMS}.")
+        @click.option("--credentials-secret", metavar="NAME", help="Secret with the store's credentials.")
+        @click.option("--ca-secret", metavar="NAME", help="Secret with the store's private CA.")
+        @click.option(
+            "--store-endpoint", metavar="URL", help="Address of the store, if it isn't the cloud's own."
+        )
+        @click.option("--store-region", metavar="REGION", help="Region of the bucket in S3.")
+        @click.option("--encryption-secret", metavar="NAME", help='Secret whose entry "key" is an age key.')
+        @wraps(command)
+        def placing(url: str | None, encryption_secret: str | None, **rest: Any) -> None:
+            given = {field: value for name, field in _FIELDS.items() if (value := rest.pop(name))}
+            if url is None and (given or encryption_secret):
+                raise click.UsageError(f"the options about a store need {flag}")
+            place = None if url is None else _place(flag, url, given)
+            if place and encryption_secret:
+                place["encryption"] = {"secretName": encryption_secret}
+            command(place=place, **rest)
+
+        return placing
+
+    return decorate
+
+
+def _place(flag: str, url: str, given: Json) -> Json:
+    scheme, _, rest = url.partition("://")
+    kind = next((kind for kind, one in SCHEMES.items() if one == scheme), "")
+    fields = {"pvc": ["claimName", "path"], "azure": ["account", "container", "prefix"]}.get(
+        kind, ["bucket", "prefix"]
+    )
+    found = {
+        field: part
+        for field, part in zip(fields, rest.strip("/").split("/", len(fields) - 1), strict=False)
+        if part
+    }
+    if not kind or not set(fields[:-1]) <= set(found):
+        raise click.UsageError(f"{flag} must be {_FORMS}, and not {url!r}")
+    if (kind == "pvc" and given) or (kind != "s3" and "region" in given):
+        raise click.UsageError(
+            f"{scheme}:// takes no {'options about a store' if kind == 'pvc' else 'region'}"
+        )
+    return {kind: found | given}

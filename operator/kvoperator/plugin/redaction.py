@@ -1,0 +1,132 @@
+"""Takes secrets, keys and values out of objects and logs. Of free text, only known parts stay."""
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from kvoperator.model import names
+from kvoperator.plugin.kubectl import Json
+
+__all__ = ["OWN_CONTAINERS", "REMOVED", "Redactor"]
+
+REMOVED: Final = "(removed)"
+
+OWN_CONTAINERS: Final = frozenset({names.CONTAINER, names.DETACH_CONTAINER, "restore"})
+_FREE_TEXT: Final = frozenset({"httpHeaders", "exec", "volumeAttributes", "options"})
+"""Fields of probes, hooks and volumes in which people put credentials."""
+_MIN_SECRET_LENGTH: Final = 6
+"""Shorter values, such as "true", are removed where they stand, but not searched for in other texts."""
+
+_LOG_FIELDS: Final = frozenset(
+    {"level", "ts", "time", "logger", "caller", "msg", "error", "method", "peer", "remote-addr", "checks"}
+    | {"member_name", "initial_cluster_state", "removed", "cluster", "object", "action", "reason", "text"}
+    | {"endpoint", "lane", "identity"}
+)
+"""The fields of a log line whose text stays. Numbers and booleans always stay."""
+_TRACES: Final = ("stacktrace", "exception")
+_FRAME: Final = re.compile(r'\s*File "[^"]+", line \d+, in \S+$')
+_PATTERNS: Final = (
+    # Python shows a key, a value or a setting in an error as b'...' or '...'.
+    (re.compile(r"""(?<!\w)(?:b?'(?:[^'\\\n]|\\.)*'|b"(?:[^"\\\n]|\\.)*")(?!\w)"""), REMOVED),
+    (re.compile(r"(?<=://)[^/\s]*@"), f"{REMOVED}@"),
+    (re.compile(r"(://[^\s?]*\?)[^\s\"]+"), rf"\1{REMOVED}"),
+    (re.compile(r"-----BEGIN [A-Z ]+-----.*?(?:-----END [A-Z ]+-----|$)", re.S), REMOVED),
+)
+
+
+class Redactor:
+    def __init__(self, clusters_and_users: Iterable[Json]) -> None:
+        """The variables and permissions in these objects are also removed wherever a message repeats them."""
+        found = {text for one in clusters_and_users for text in _private_texts(one.get("spec"))}
+        self._known = sorted(
+            (text for text in found if len(text) >= _MIN_SECRET_LENGTH), key=len, reverse=True
+        )
+
+    def text(self, text: str) -> str:
+        for known in self._known:
+            text = text.replace(known, REMOVED)
+        for pattern, replacement in _PATTERNS:
+            text = pattern.sub(replacement, text)
+        return text
+
+    def data(self, value: Any, field: str = "") -> Any:
+        """A copy of a Kubernetes object, or of the part that is in ``field``."""
+        if isinstance(value, str):
+            return self.text(value)
+        if isinstance(value, list):
+            return [self.data(one, field) for one in value]
+        if not isinstance(value, dict):
+            return value
+        return {
+            name: REMOVED if _is_private(field, value, name) else self.data(one, name)
+            for name, one in value.items()
+            if name != "managedFields"
+        }
+
+    def log(self, text: str, *, about: str = "") -> str:
+        """The lines of a log. With ``about``, which is NAMESPACE/NAME, none about other objects."""
+        kept, left_out = [], 0
+        for line in text.splitlines():
+            record = _record(line)
+            if record is None and _FRAME.match(line):
+                kept.append(line)
+            elif record is None:
+                left_out += 1  # an audit record, or the output of unknown code
+            elif not about or about == record.get("cluster", record.get("object", record.get("user", about))):
+                kept.append(json.dumps(dict(self._fields(record)), ensure_ascii=False))
+        if left_out:
+            kept.append(f"Lines in other formats, which were removed: {left_out}")
+        return "".join(f"{line}\n" for line in kept)
+
+    def _fields(self, record: Json) -> Iterator[tuple[str, object]]:
+        has_trace = any(name in record for name in _TRACES)
+        for name, value in record.items():
+            if name in _TRACES:
+                yield name, [line.strip() for line in str(value).splitlines() if _FRAME.match(line)]
+            elif name == "error" and has_trace:
+                yield name, str(value).partition(":")[0]  # an unexpected exception's text may be anything
+            elif name == "settings" and isinstance(value, dict):
+                yield name, {flag: one for flag, one in value.items() if isinstance(one, int | float)}
+            else:
+                yield (
+                    name,
+                    self.data(value) if name in _LOG_FIELDS or isinstance(value, int | float) else REMOVED,
+                )
+
+
+def _record(line: str) -> Json | None:
+    try:
+        found = json.loads(line)
+    except (ValueError, RecursionError):
+        return None
+    return found if isinstance(found, dict) and {"level", "msg", "logger"} <= set(found) else None
+
+
+def _is_private(field: str, parent: Json, name: str) -> bool:
+    """Whether to remove ``parent[name]``, where ``parent`` is in ``field``."""
+    match field:
+        case "annotations":
+            return not name.startswith(f"{names.GROUP}/")
+        case "env":
+            return name == "value"
+        case "permissions":
+            return name in ("prefix", "key")
+        case "containers" | "initContainers" | "ephemeralContainers":
+            return name in ("command", "args") and parent.get("name") not in OWN_CONTAINERS
+        case "containerStatuses" | "initContainerStatuses" | "ephemeralContainerStatuses":
+            # They have the container's last words.
+            return name in ("state", "lastState") and parent.get("name") not in OWN_CONTAINERS
+    return name in _FREE_TEXT
+
+
+def _private_texts(value: Any, field: str = "") -> Iterator[str]:
+    if isinstance(value, list):
+        for one in value:
+            yield from _private_texts(one, field)
+    elif isinstance(value, dict):
+        for name, one in value.items():
+            if isinstance(one, str) and field in ("env", "permissions") and _is_private(field, value, name):
+                yield one
+            else:
+                yield from _private_texts(one, name)

@@ -1,0 +1,72 @@
+"""Makes a request by annotation. The operator removes the annotation, and answers with an Event."""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from kvclient.cli.session import CommandFailedError
+
+from kvoperator.plugin.advice import for_plugin
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.kubectl import KubectlError
+from kvoperator.plugin.waiting import Patience
+
+__all__ = ["request"]
+
+_ANSWER_S: Final = 30.0
+"""After so long without an annotation, an operation or an effect, the operator has dropped the request."""
+
+
+def request(
+    cluster: Cluster,
+    annotation: str,
+    value: str,
+    patience: Patience,
+    *,
+    has_begun: Callable[[Cluster], bool],
+    is_done: Callable[[Cluster], bool],
+) -> Cluster | None:
+    """Return the cluster once the request is carried out; None with --no-wait.
+
+    ``has_begun`` tells that the operator works on the request, or has done so.
+    """
+    earlier = _refusals(cluster) if patience.waits else {}
+    cluster.annotate(annotation, value)
+    alive_s = time.monotonic()
+
+    def look(now: Cluster) -> bool:
+        nonlocal alive_s
+        pending = now.annotation(annotation)
+        if pending not in (None, value):
+            raise CommandFailedError(f"somebody has changed the request to {annotation}={pending}")
+        if pending or has_begun(now):
+            alive_s = time.monotonic()
+            return not pending and is_done(now)
+        for uid, message in _refusals(now).items():
+            if uid not in earlier and message.startswith(f"{annotation}={value} "):
+                raise CommandFailedError(
+                    for_plugin(f"the request for {message.removeprefix(f'{annotation}=')}")
+                )
+        if time.monotonic() - alive_s > _ANSWER_S:
+            raise CommandFailedError(
+                "the operator has dropped the request without carrying it out. To see why: "
+                f"kubectl describe kvcluster {now.name} -n {now.namespace}"
+            )
+        return False
+
+    withdrawal = f"kubectl annotate kvcluster {cluster.name} {annotation}- -n {cluster.namespace}"
+    return patience.for_cluster(
+        cluster, look, f"\nTo withdraw it, unless the operator has begun: {withdrawal}"
+    )
+
+
+def _refusals(cluster: Cluster) -> dict[str, str]:
+    """The messages, by the Events' uids."""
+    selector = f"--field-selector=involvedObject.uid={cluster.live['metadata']['uid']},reason=RequestRefused"
+    try:
+        events = cluster.kubectl.all("events", selector)
+    except KubectlError as error:
+        if not error.is_forbidden:
+            raise
+        return {}
+    return {one["metadata"]["uid"]: one.get("message", "") for one in events}

@@ -1,0 +1,141 @@
+"""Lays out the facts of `status` in 80 columns."""
+
+import re
+import textwrap
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvclient.output.go_text import size
+
+from kvoperator.model.status import from_timestamp
+from kvoperator.plugin.kubectl import Json
+
+__all__ = ["WIDTH", "lines_of"]
+
+WIDTH: Final = 80
+_LABEL: Final = 11
+_COMMAND: Final = re.compile(r"(?<=: )((?:kubectl|etcdctl|kvctl) .*?)(?:\. |; |$)")
+
+
+def lines_of(facts: Json, now_s: float) -> Iterator[str]:
+    serves = "serves" if facts["serves"] else "doesn't serve"
+    yield from _wrapped(f"{facts['namespace']}/{facts['name']} {serves}: {facts['status']}")
+    about = [
+        f"{label} {facts[key]}" for label, key in (("version", "version"), ("ID", "clusterID")) if facts[key]
+    ]
+    about += [
+        "TLS" if facts["tls"] else "no TLS",
+        "authentication" if facts["authentication"] else "no authentication",
+    ]
+    yield from _wrapped(", ".join(about))
+    if facts["members"]:
+        columns = ("MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "RESTARTS", "NODE")
+        yield from _table(columns, [_member(one) for one in facts["members"]])
+    if facts["certificates"]:
+        rows = [
+            (one["use"], one["secret"], _when(one["expires"], now_s), _when(one["authorityExpires"], now_s))
+            for one in facts["certificates"]
+        ]
+        yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "AUTHORITY EXPIRES"), rows)
+    yield ""
+    for label, text in _details(facts, now_s):
+        yield from _wrapped(text, first=label.ljust(_LABEL), indent=_LABEL)
+    for problem in facts["problems"]:
+        yield ""
+        yield from _with_commands(f"{problem['reason']}: {problem['message']}", first="! ")
+        yield from _with_commands(problem["advice"], first="  ")
+
+
+def _member(one: Json) -> Sequence[object]:
+    used = one.get("sizeBytes") and size(one["sizeBytes"])
+    if used and one.get("quotaBytes"):
+        used += f" ({100 * one['sizeBytes'] // one['quotaBytes']}%)"
+    return (one["name"], one["role"], one["health"], one.get("revision"), used, one["restarts"], one["node"])
+
+
+def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
+    backup, snapshot, follow = facts["backup"], facts["lastSnapshot"], facts["follow"]
+    if backup is not None:
+        times = (("last", "lastSuccessTime"), ("next", "nextTime"), ("verified", "lastProofTime"))
+        parts = [f"{label} {_when(backup[key], now_s)}" for label, key in times if backup.get(key)]
+        if backup.get("lagSeconds") is not None:
+            parts.append(f"lag {backup['lagSeconds']:g} s")
+        yield "Backups", ", ".join(parts if backup.get("lastSuccessTime") else ["none yet", *parts])
+        if backup.get("earliestTime"):
+            gaps = f"; gaps: {len(backup['gaps'])}" if backup.get("gaps") else ""
+            yield "", f"restorable from {backup['earliestTime']} to {backup.get('latestTime')}{gaps}"
+    elif snapshot or "snapshots" not in facts["notShown"]:
+        yield "Backups", "no schedule (spec.backup)" if snapshot else "none; set spec.backup"
+    if snapshot:
+        yield "", f"last KVSnapshot: {snapshot['name']}, {_when(snapshot['time'], now_s)}"
+    if follow:
+        parts = [str(follow.get("phase"))]
+        if follow.get("revision") is not None:
+            source = follow.get("sourceRevision")
+            parts.append(f"revision {follow['revision']}" + (f" of {source}" if source else ""))
+        if follow.get("lagSeconds") is not None:
+            parts.append(f"lag {follow['lagSeconds']:g} s")
+        yield "Standby", ", ".join(parts) + (f": {follow['message']}" if follow.get("message") else "")
+    if operation := facts["operation"]:
+        yield "Operation", f"{operation.get('type')} {operation.get('target')}, step {operation.get('step')}"
+    for why in dict.fromkeys(facts["notShown"].values()):
+        yield (
+            "Not shown",
+            f"{', '.join(what for what, one in facts['notShown'].items() if one == why)}: {why}",
+        )
+    if not facts["problems"]:
+        yield "Problems", "none"
+
+
+def _when(timestamp: str | None, now_s: float) -> str:
+    if not timestamp:
+        return "unknown"
+    seconds = from_timestamp(timestamp) - now_s
+    units = ((365 * 86400, "years"), (86400, "days"), (3600, "hours"), (60, "minutes"))
+    length, unit = next((one for one in units if abs(seconds) >= 2 * one[0]), (1, "s"))
+    span = f"{int(abs(seconds) // length)} {unit}"
+    return f"in {span}" if seconds > 0 else f"{span} ago"
+
+
+def _table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:
+    cells = [list(columns), *(["-" if cell is None else str(cell) for cell in row] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    while sum(widths) + 2 * (len(widths) - 1) > WIDTH:
+        widths[widths.index(max(widths))] -= 1
+    yield ""
+    for row in cells:
+        yield "  ".join(
+            _cut(cell, width).ljust(width) for cell, width in zip(row, widths, strict=True)
+        ).rstrip()
+
+
+def _cut(text: str, width: int) -> str:
+    """Keep both ends: the names of pods differ at the end, and those of nodes often at the start."""
+    head = (width - 2) // 2
+    return text if len(text) <= width else f"{text[:head]}..{text[head + 2 - width :]}"
+
+
+def _wrapped(text: str, *, first: str = "", indent: int = 0) -> list[str]:
+    return textwrap.wrap(
+        text, WIDTH, initial_indent=first, subsequent_indent=" " * indent, break_on_hyphens=False
+    )
+
+
+def _with_commands(text: str, *, first: str) -> Iterator[str]:
+    """Put each command on lines of its own, so that it can be copied."""
+    for number, part in enumerate(_COMMAND.split(text)):
+        if number % 2 == 0:
+            yield from _wrapped(part, first="  " if number else first, indent=2)
+            continue
+        line = "   "
+        for word in re.findall(r"(?:'[^']*'|\S)+", part):
+            if len(line) + len(word) + 3 > WIDTH and line.strip():
+                yield f"{line} \\"
+                line = "     "
+            line += f" {word}"
+        while len(line) > WIDTH and "'{" in line and " " in line[8:WIDTH]:
+            # Inside quotes, JSON may have a line break wherever it has a space.
+            head, _, rest = line[: WIDTH + 1].rpartition(" ")
+            yield head
+            line = f"      {rest}{line[WIDTH + 1 :]}"
+        yield line

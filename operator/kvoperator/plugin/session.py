@@ -1,0 +1,162 @@
+"""kvctl's session, with endpoints and credentials that come from a KVCluster."""
+
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+import click
+from kvclient.cli.session import CommandFailedError, Session
+
+from kvoperator.manifests.tls import transport_in
+from kvoperator.model import names
+from kvoperator.model.transport import Side
+from kvoperator.plugin.cluster import Cluster, find_cluster, is_pod_ready
+from kvoperator.plugin.forwards import Forwards
+from kvoperator.plugin.kubectl import USERS, Json, Kubectl, at
+from kvoperator.plugin.logins import login_of_user, operators_login
+from kvoperator.plugin.private_files import private_file
+
+if TYPE_CHECKING:
+    from kvclient.client import Client
+    from kvclient.connection import ConnectionOptions
+
+__all__ = ["ClusterSession", "plugin_session"]
+
+
+@dataclass(kw_only=True, repr=False)
+class ClusterSession(Session):
+    """It asks Kubernetes only when a command needs it, so commands that read files work without one."""
+
+    kubectl: Kubectl = field(default_factory=Kubectl)
+    kvcluster: str | None = None
+    kvuser: str | None = None
+    dial_timeout_s: float = 5.0
+    """Longer than kvctl's: a connection may have to wait for a new port-forward."""
+    stack: ExitStack = field(default_factory=ExitStack)
+    _forwards: Forwards | None = None
+
+    def choose(self, name: str | None) -> Cluster:
+        """The cluster of a command that has its name as an argument."""
+        if name and self.kvcluster not in (None, name):
+            raise click.UsageError(f"two clusters are named: {name} and {self.kvcluster}")
+        self.kvcluster = name or self.kvcluster
+        return self.cluster
+
+    @cached_property
+    def cluster(self) -> Cluster:
+        name = self.kvcluster or at(self._user, "spec", "clusterRef", "name")
+        return find_cluster(self.kubectl, name)
+
+    @cached_property
+    def pods(self) -> dict[str, Json]:
+        return self.cluster.pods()
+
+    @cached_property
+    def _user(self) -> Json | None:
+        if not self.kvuser:
+            return None
+        self.kubectl.keep_context()
+        found = self.kubectl.find(USERS, self.kvuser)
+        if found is None:
+            raise CommandFailedError(f"there is no KVUser {self.kvuser}. To see all: kubectl get kvusers -A")
+        return found
+
+    def client(self) -> "Client":
+        return self.client_of(*self.endpoint_list)
+
+    def client_of(self, *endpoints: str) -> "Client":
+        self._connect()
+        return super().client_of(*endpoints)
+
+    @property
+    def endpoint_list(self) -> list[str]:
+        self._connect()
+        return list(self.endpoints)
+
+    def connecting(self) -> "ConnectionOptions":
+        self._connect()
+        return replace(super().connecting(), tunnel=self._forwards)
+
+    def _connect(self) -> None:
+        if self._forwards is not None:
+            return
+        if self.kvuser and self.user:
+            raise click.UsageError("give either --kvuser or --user")
+        cluster, pods = self.cluster, self.pods
+        wanted = self._wanted_members()
+        running = [name for name in wanted if at(pods.get(name), "status", "phase") == "Running"]
+        if not running:
+            raise CommandFailedError(_why_none_runs(cluster, wanted))
+        # The pods tell how they serve. While TLS is being changed, the spec doesn't.
+        sides = {name: one.client for name, pod in pods.items() if (one := transport_in(pod))}
+        usual = next((sides[name] for name in running if name in sides and sides[name].serves_tls), Side())
+        self._log_in(usual)
+        forwards = Forwards(self.kubectl, cluster.name, cluster.namespace)
+        self.stack.callback(forwards.close)
+        failures = forwards.start(running)
+        if all(failures.values()):
+            raise CommandFailedError(f"can't reach {running[0]}: {failures[running[0]]}")
+        # Clients use the first endpoint until it fails.
+        wanted.sort(key=lambda name: bool(failures.get(name, True)) or not is_pod_ready(pods[name]))
+        self.endpoints = tuple(
+            names.client_url(
+                cluster.name,
+                cluster.namespace,
+                names.ordinal_of(cluster.name, name) or 0,
+                has_tls=sides.get(name, usual).serves_tls,
+            )
+            for name in wanted
+        )
+        self._forwards = forwards
+
+    def _wanted_members(self) -> list[str]:
+        """All members, or those that --endpoints names. Credentials must not go to any other address."""
+        cluster = self.cluster
+        known = [
+            name
+            for name in {**cluster.members, **self.pods}
+            if names.ordinal_of(cluster.name, name) is not None
+        ]
+        wanted = []
+        for text in filter(None, (part.strip() for one in self.endpoints for part in one.split(","))):
+            ordinal = names.ordinal_of_url(
+                cluster.name, cluster.namespace, text if "://" in text else f"//{text}"
+            )
+            if ordinal is None or names.pod_name(cluster.name, ordinal) not in known:
+                raise click.UsageError(
+                    f"--endpoints: {text} is not a member; the members are {', '.join(known)}"
+                )
+            wanted.append(names.pod_name(cluster.name, ordinal))
+        return wanted or [name for name in known if name in cluster.members] or known
+
+    def _log_in(self, side: Side) -> None:
+        has_own_user = bool(self.user or self.cert_file)
+        if self._user is not None:
+            login = login_of_user(self.cluster, self._user)
+        elif has_own_user and self.ca_file:
+            return  # the user may not be allowed to read Secrets
+        else:
+            login = operators_login(self.cluster, side, has_own_user=has_own_user)
+        if login.password:
+            self.user, self.password = login.user, login.password
+        if login.authority and not self.ca_file:
+            self.ca_file = private_file(self.stack, login.authority)
+        if login.certificate and login.key and not self.cert_file:
+            self.cert_file = private_file(self.stack, login.certificate)
+            self.key_file = private_file(self.stack, login.key)
+
+
+def _why_none_runs(cluster: Cluster, wanted: list[str]) -> str:
+    if cluster.spec.get("hibernated"):
+        return f"{cluster} is hibernated. To wake it: {cluster.command(f'wake {cluster.name}')}"
+    problem = f"{wanted[0]} doesn't run" if len(wanted) == 1 else f"no member of {cluster} runs"
+    return f"{problem}. To see why: {cluster.command(f'status {cluster.name}')}"
+
+
+def plugin_session() -> ClusterSession:
+    """The session of the running command."""
+    found = click.get_current_context().find_object(ClusterSession)
+    if found is None:
+        raise RuntimeError("no command of the plugin runs")
+    return found

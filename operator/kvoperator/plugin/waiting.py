@@ -1,0 +1,136 @@
+"""The commands that change a cluster ask first, wait for the operator, and report the result."""
+
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import wraps
+from typing import Any, Final
+
+import click
+from kvclient.cli.session import CommandFailedError
+from kvclient.cli.values import DURATION
+from kvclient.output.stdout import for_stderr
+
+from kvoperator.plugin.advice import for_plugin
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.kubectl import KubectlError
+
+__all__ = ["YES", "Patience", "confirm", "note", "require_operator", "waits"]
+
+_FIRST_PAUSE_S: Final = 0.25
+_LONGEST_PAUSE_S: Final = 2.0
+
+YES: Final = click.option(
+    "-y", "--yes", is_flag=True, help="Don't ask. Without a terminal, this is required."
+)
+
+
+def note(text: str) -> None:
+    """Only results go to standard output."""
+    click.echo(for_stderr(for_plugin(text)), err=True)
+
+
+def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
+    """The user types the cluster's name, which is harder to do by habit than typing y."""
+    context = "".join(f" in context {one}" for one in cluster.kubectl.options.get("context", ()))
+    note(f"KVCluster {cluster}{context}: {consequence}")
+    if yes:
+        return
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise CommandFailedError(
+            "there is no terminal to ask at, so nothing was changed. To go on, add --yes"
+        )
+    click.echo(f"To go on, type the cluster's name ({cluster.name}): ", nl=False, err=True)
+    if sys.stdin.readline().strip() != cluster.name:
+        raise CommandFailedError("that is not the cluster's name, so nothing was changed")
+
+
+def require_operator(cluster: Cluster, *, may_sleep: bool = False) -> None:
+    """Refuse a request that would wait, and take effect at some later time when nobody expects it."""
+    if cluster.live["metadata"].get("deletionTimestamp"):
+        raise CommandFailedError(f"{cluster} is being deleted")
+    if cluster.spec.get("paused"):
+        raise CommandFailedError(f"the operator changes nothing in {cluster}; unset spec.paused first")
+    if cluster.is_observed and cluster.holds("SpecInvalid"):
+        raise CommandFailedError(
+            f"correct the spec of {cluster} first: {cluster.condition('SpecInvalid')['message']}"
+        )
+    if cluster.spec.get("hibernated") and not may_sleep:
+        raise CommandFailedError(
+            f"{cluster} is hibernated. To wake it: {cluster.command(f'wake {cluster.name}')}"
+        )
+
+
+@dataclass(frozen=True)
+class Patience:
+    waits: bool
+    timeout_s: float
+
+    def until(self, look: Callable[[], tuple[bool, str]], *, afterwards: str) -> bool:
+        """Repeat ``look``, which returns whether the work is done, and its state. False with --no-wait.
+
+        ``afterwards`` is for a user who stops waiting.
+        """
+        if not self.waits:
+            click.echo(f"Requested. {afterwards}")
+            return False
+        deadline_s, pause_s, shown = time.monotonic() + self.timeout_s, _FIRST_PAUSE_S, ""
+        try:
+            while True:
+                try:
+                    is_done, state = look()
+                except KubectlError as error:
+                    if error.is_forbidden:
+                        raise KubectlError(f"{error}\nThe request was made. {afterwards}") from None
+                    is_done, state = False, f"can't ask Kubernetes: {error}"
+                if is_done:
+                    return True
+                if state != shown:
+                    note(f"  {(shown := state)}")
+                if time.monotonic() >= deadline_s:
+                    raise CommandFailedError(
+                        f"not done after {self.timeout_s:g} s, but the request stands. {afterwards}"
+                    )
+                time.sleep(pause_s)
+                pause_s = min(1.5 * pause_s, _LONGEST_PAUSE_S)
+        except KeyboardInterrupt:
+            note(f"\nStopped waiting, but the request stands. {afterwards}")
+            raise
+
+    def for_cluster(
+        self, cluster: Cluster, is_done: Callable[[Cluster], bool], hint: str = ""
+    ) -> Cluster | None:
+        """Return the cluster once ``is_done``, which raises CommandFailedError if the work has failed."""
+        latest = cluster
+
+        def look() -> tuple[bool, str]:
+            nonlocal latest
+            latest = cluster.again()
+            return is_done(latest), _state(latest)
+
+        afterwards = f"To see how far it is: {cluster.command(f'status {cluster.name}')}{hint}"
+        return latest if self.until(look, afterwards=afterwards) else None
+
+
+def _state(cluster: Cluster) -> str:
+    ready = cluster.condition("Ready")
+    if not cluster.is_observed or not ready:
+        return "waiting for the operator"
+    if (follow := cluster.status("follow")) and follow.get("phase") == "Switching":
+        return f"Switching: {follow.get('message', '')}"
+    if cluster.holds("Ready"):
+        return "waiting for the operator"
+    return f"{ready.get('reason')}: {ready.get('message')}"
+
+
+def waits(command: Callable[..., None]) -> Callable[..., None]:
+    """Give a command the argument ``patience``."""
+
+    @click.option("--wait/--no-wait", default=True, help="Wait for the result.  [default: wait]")
+    @click.option("--timeout", type=DURATION, default="30m", show_default=True, help="How long to wait.")
+    @wraps(command)
+    def waiting(wait: bool, timeout: float, **rest: Any) -> None:
+        command(patience=Patience(wait, timeout), **rest)
+
+    return waiting
