@@ -56,8 +56,7 @@ def ui(listen: str, can_write: bool, no_open: bool) -> None:
 
         # A wrong endpoint or password is reported here, and not on a page.  This needs no quorum.
         await client.cluster.list_members(is_linearizable=False)
-        credentials = options.credentials()
-        user = credentials.user if credentials else certificate_user(options.cert_file)
+        user = (options.user or "").partition(":")[0] or certificate_user(options.cert_file)
         serving = asyncio.create_task(
             serve(
                 client,
