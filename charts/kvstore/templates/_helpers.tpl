@@ -1,0 +1,47 @@
+{{/*
+Parent charts may call kvstore.fullname, kvstore.endpoint and kvstore.rootSecretName with `.Subcharts.ALIAS`.
+*/}}
+
+{{/* The name of the KVCluster and its Service. It is never shortened, because parent charts compute it themselves. */}}
+{{- define "kvstore.fullname" -}}
+{{- $chart := default .Chart.Name .Values.nameOverride -}}
+{{- $usual := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) -}}
+{{- $name := default $usual .Values.fullnameOverride -}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) -}}
+{{- fail (printf "a KVCluster can't be called %s. Set fullnameOverride to at most 40 lowercase letters, digits and hyphens, beginning with a letter" $name) -}}
+{{- end -}}
+{{- $name -}}
+{{- end -}}
+
+{{- define "kvstore.endpoint" -}}
+{{- $tls := (include "kvstore.spec" . | fromYaml).tls | default dict -}}
+{{- $scheme := ternary "https" "http" (not (empty (or $tls.managed $tls.issuerRef $tls.client $tls.clientSecretName))) -}}
+{{- printf "%s://%s.%s.svc:2379" $scheme (include "kvstore.fullname" .) .Release.Namespace -}}
+{{- end -}}
+
+{{/* The Secret whose key "password" has root's password. */}}
+{{- define "kvstore.rootSecretName" -}}
+{{- (include "kvstore.spec" . | fromYaml).auth | default dict | dig "secretName" (printf "%s-root" (include "kvstore.fullname" .)) -}}
+{{- end -}}
+
+{{/* Not empty if authentication is on. Old versions of Bitnami's chart call the switch `enabled`, and newer ones `create`. */}}
+{{- define "kvstore.hasAuth" -}}
+{{- $rbac := .Values.auth.rbac -}}
+{{- if or $rbac.create $rbac.enabled (not (or (hasKey $rbac "create") (hasKey $rbac "enabled"))) }}true{{ end -}}
+{{- end -}}
+
+{{/* Namespace, labels and annotations. The argument is a list: the root context, and whether to outlive the release. */}}
+{{- define "kvstore.metadata" -}}
+{{- $root := first . -}}
+{{- $labels := dict "app.kubernetes.io/name" "kvstore" "app.kubernetes.io/instance" $root.Release.Name "app.kubernetes.io/managed-by" $root.Release.Service -}}
+{{- $annotations := deepCopy ($root.Values.commonAnnotations | default dict) -}}
+{{- if last . -}}
+{{- $_ := set $annotations "helm.sh/resource-policy" "keep" -}}
+{{- $_ := set $annotations "argocd.argoproj.io/sync-options" (list (get $annotations "argocd.argoproj.io/sync-options") "Prune=false,Delete=false" | compact | join ",") -}}
+{{- end -}}
+namespace: {{ $root.Release.Namespace | quote }}
+labels: {{ mergeOverwrite $labels ($root.Values.commonLabels | default dict) | toJson }}
+{{- with $annotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end -}}

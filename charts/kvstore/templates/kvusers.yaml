@@ -1,0 +1,17 @@
+{{- $cluster := include "kvstore.fullname" . }}
+{{- range $name, $user := .Values.users }}
+{{- /* null removes a user that a parent chart defines. */}}
+{{- if kindIs "map" $user }}
+{{- if or (eq $name "root") (not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$" $name)) (gt (add (len $cluster) (len $name)) 62) }}
+{{- fail (printf "users.%s: the name can't be root, and %s-%s must be at most 63 lowercase letters, digits and hyphens. The field username takes other names" $name $cluster $name) }}
+{{- end }}
+---
+apiVersion: kvcluster.dev/v1beta1
+kind: KVUser
+metadata:
+  name: {{ $cluster }}-{{ $name }}
+  {{- include "kvstore.metadata" (list $ $.Values.keepOnUninstall) | nindent 2 }}
+spec:
+  {{- tpl (mergeOverwrite (dict "clusterRef" (dict "name" $cluster) "username" $name) $user | toYaml) $ | nindent 2 }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,100 @@
+"""The chart kvstore as a dependency: its refusals, an upgrade, an uninstall and a second installation."""
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+import yaml
+from kvtest.documents import ROOT
+from kvtest.e2e.kubernetes import CommandFailedError, Kubernetes, condition, eventually, run
+from kvtest.e2e.pods import restricted_pod
+from kvtest.e2e.timeline import Timeline
+from kvtest.helm import CHARTS, guide_blocks, make_parent
+
+GUIDE = "chart-for-a-cluster.md"
+
+
+def helm(workload: Kubernetes, *arguments: object) -> str:
+    return run(("helm", *map(str, arguments), "--namespace", workload.namespace), timeout_s=150)
+
+
+@pytest.fixture(scope="module")
+def parent(environment, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A chart with the guide's values and one member, and an application that has only its user's Secret."""
+    values = yaml.safe_load(guide_blocks(GUIDE)[0])
+    values |= {"enabled": True, "replicaCount": 1, "autoCompactionRetention": "1h", "prefix": "/shop/"}
+    command = ["python", "-c", "import signal; signal.pause()"]
+    pod = restricted_pod("parent-shop", image=environment.node_image, command=command, node=None)
+    pod["spec"]["containers"][0]["volumeMounts"] = [{"name": "kv", "mountPath": "/etc/kvcluster/client"}]
+    pod["spec"]["volumes"] = [{"name": "kv", "secret": {"secretName": "{{ .Release.Name }}-etcd-shop"}}]
+    return make_parent(tmp_path_factory.mktemp("parent"), {"etcd": values}, pod=json.dumps(pod))
+
+
+def test_helm_refuses_to_replace_etcd_or_to_monitor_without_the_crds(workload: Kubernetes, parent: Path):
+    labels = {"app.kubernetes.io/name": "etcd"}
+    pod = restricted_pod("etcd", image="etcd", command=None, node=None) | {"metadata": {"labels": labels}}
+    template = {"metadata": pod["metadata"], "spec": pod["spec"]}
+    spec = {"replicas": 0, "selector": {"matchLabels": labels}, "template": template}
+    workload.apply(
+        {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "old-etcd"}, "spec": spec}
+    )
+    with pytest.raises(CommandFailedError, match="would stop it without moving its data"):
+        helm(workload, "install", "old", parent)
+    workload.kubectl("delete", "statefulset", "old-etcd")
+    if "monitoring.coreos.com/v1" not in workload.kubectl("api-versions").split():
+        with pytest.raises(CommandFailedError, match="lacks the CRDs of the Prometheus operator"):
+            helm(
+                workload,
+                "install",
+                "no",
+                CHARTS / "kvcluster",
+                "--dry-run=server",
+                "--set=monitoring.enabled=true",
+            )
+
+
+def test_the_data_outlives_an_upgrade_and_an_uninstall(
+    workload: Kubernetes, parent: Path, timeline: Timeline
+):
+    def reason() -> str:
+        return condition(workload.get("kvcluster", "app-etcd"), "Ready").get("reason", "")
+
+    def kvctl(*arguments: str) -> str:
+        return eventually(
+            "the application's kvctl works", lambda: workload.execute("parent-shop", "kvctl", *arguments), 150
+        )
+
+    with timeline.step("a chart that depends on kvstore, until its application has written"):
+        helm(workload, "install", "app", parent)
+        assert kvctl("put", "/shop/a", "kept").strip() == "OK"
+    with pytest.raises(CommandFailedError, match="permission denied"):
+        workload.execute("parent-shop", "kvctl", "put", "/other", "1")
+
+    before = workload.get("kvcluster", "app-etcd")["metadata"]["generation"]
+    helm(workload, "upgrade", "app", parent)
+    assert workload.get("kvcluster", "app-etcd")["metadata"]["generation"] == before
+
+    with timeline.step("... uninstalled, installed again, and the old data read"):
+        helm(workload, "uninstall", "app", "--wait", "--timeout=120s")
+        workload.kubectl("wait", "pod/app-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
+        helm(workload, "install", "app", parent)
+        eventually("the cluster asks about the volumes", lambda: reason() == "ForeignVolume", 90)
+        message = condition(workload.get("kvcluster", "app-etcd"), "Ready")["message"]
+        run(tuple(shlex.split(re.search(r"(kubectl annotate .*?)\. ", message)[1])), timeout_s=60)
+        assert kvctl("get", "/shop/a", "--print-value-only").strip() == "kept"
+    helm(workload, "uninstall", "app")
+    workload.kubectl("delete", "pvc/data-app-etcd-0", "secret/app-etcd-root", "--wait=false")
+
+
+@pytest.mark.nightly
+def test_the_commands_of_the_guide_work(workload: Kubernetes, tmp_path: Path):
+    (tmp_path / "store-values.yaml").write_text(guide_blocks(GUIDE)[0])
+    (tmp_path / "charts").symlink_to(ROOT / "charts")
+    commands = re.sub(r"(?m)^(helm|kubectl) ", rf"\1 -n {workload.namespace} ", guide_blocks(GUIDE, "sh")[0])
+    output = run(("bash", "-ec", f"cd {shlex.quote(str(tmp_path))}\n{commands}"), timeout_s=400)
+    assert f"https://demo-kvstore.{workload.namespace}.svc:2379" in output
+    assert "The Secret demo-kvstore-shop has" in output
+    helm(workload, "uninstall", "demo")
+    workload.kubectl("delete", "pvc", "-l", "kvcluster.dev/cluster=demo-kvstore", "--wait=false")
