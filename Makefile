@@ -171,6 +171,7 @@ docs: $(VENV)/.docs ## build the documents into a site: build/site/index.html
 
 reference: $(VENV)/.installed ## write docs/reference from the code, and record new public names
 	PYTHONPATH=tests/support $(BIN)/python docs/tools/reference.py
+	$(BIN)/python docs/tools/dashboard.py
 	PYTHONPATH=tests/support $(BIN)/python -m kvtest.released.surface
 
 pictures: $(VENV)/.installed ## draw docs/pictures from what kvnode and kvctl print in a terminal

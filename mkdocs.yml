@@ -48,7 +48,9 @@ nav:
       - Users: docs/guides/users.md
       - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md
       - Network policies: docs/guides/network-policies.md
+      - A chart for a cluster: docs/guides/chart-for-a-cluster.md
       - Monitor: docs/guides/monitor.md
+      - Runbook for alerts: docs/guides/runbook.md
       - Solve problems: docs/guides/solve-problems.md
       - Run members without Kubernetes: docs/guides/run-members.md
   - Reference:

@@ -121,7 +121,7 @@ async def _metrics() -> list[str]:
     ]
     return [
         "# Metrics\n",
-        "The [monitoring guide](../guides/monitor.md) has the addresses, and alerts to begin with.",
+        "The [monitoring guide](../guides/monitor.md) has the addresses, the alerts and the dashboard.",
         "\n## Members\n",
         "Metrics whose names don't begin with `kvnode_` have the same meaning as in etcd.\n",
         *_table(("metric", "type", "meaning"), of_members),
@@ -140,5 +140,5 @@ if __name__ == "__main__":
     FOLDER.mkdir(exist_ok=True)
     for name, page in pages().items():
         (FOLDER / name).write_text(page)
-    chart = ROOT / "charts/kvcluster/Chart.yaml"  # Helm can't read its version from another file
-    chart.write_text(re.sub(r"(?m)^(version|appVersion): .*", rf"\1: {__version__}", chart.read_text()))
+    for chart in ROOT.glob("charts/*/Chart.yaml"):  # Helm can't read its version from another file
+        chart.write_text(re.sub(r"(?m)^(version|appVersion): .*", rf"\1: {__version__}", chart.read_text()))

@@ -32,6 +32,8 @@ ON_KUBERNETES = (
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"hibernated": false}}\'',
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
+    # chart-for-a-cluster.md, which tests/e2e/test_9_chart.py runs
+    "helm install demo charts/kvstore -f store-values.yaml",
     # monitor.md
     "kubectl get kvcluster -o wide",
     # users.md, which tests/e2e/test_7_users.py runs

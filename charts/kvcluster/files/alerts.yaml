@@ -1,0 +1,189 @@
+# Rules for Prometheus. The chart puts the release's own jobs in place of "kvoperator" and "kvnode", and adds the links to
+# docs/guides/runbook.md.
+#
+# Only the active operator reports clusters. While another one takes over, last_over_time and `max by` keep an alert's state.
+groups:
+  - name: kvcluster.availability
+    rules:
+      # Degraded is False while a cluster is being created, hibernates or wakes.
+      - alert: KVClusterUnavailable
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Available", status="True"}[2m])) == 0
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Degraded", status="False"}[2m])) == 1
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: A cluster has no quorum.
+          description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} accepts no writes, or the operator can't reach it."
+      - alert: KVClusterNoLeader
+        expr: max by (namespace, kvcluster) (etcd_server_has_leader{job="kvnode"}) == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: A cluster has no leader.
+          description: "No member of {{ $labels.namespace }}/{{ $labels.kvcluster }} knows a leader, so writes fail."
+      - alert: KVClusterDegraded
+        expr: max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Degraded", status="True"}[2m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A cluster needs a person.
+          description: "A member of {{ $labels.namespace }}/{{ $labels.kvcluster }} doesn't serve, or the operator can't go on."
+      - alert: KVClusterNotReady
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Ready", status="True"}[2m])) == 0
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition=~"Hibernated|Paused|Degraded", status="True"}[2m])) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A cluster is not as specified.
+          description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} has not been Ready for an hour."
+      - alert: KVClusterUpgradeStuck
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Upgraded", status="False"}[2m])) == 1
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Hibernated", status="True"}[2m])) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: An upgrade doesn't finish.
+          description: "The upgrade of {{ $labels.namespace }}/{{ $labels.kvcluster }} waits, was refused or was rolled back."
+      # The limit leaves room for a rolling restart.
+      - alert: KVClusterLeaderChanges
+        expr: max by (namespace, kvcluster) (increase(etcd_server_leader_changes_seen_total{job="kvnode"}[15m])) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A cluster often changes its leader.
+          description: '{{ $labels.namespace }}/{{ $labels.kvcluster }} had {{ $value | printf "%.0f" }} new leaders in 15 minutes.'
+
+  - name: kvcluster.requests
+    rules:
+      # Watches and locks are left out: it is normal that they end with an error or a timeout.
+      - alert: KVClusterRequestsFailing
+        expr: |-
+          sum by (namespace, kvcluster) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss"}[5m]))
+          /
+          sum by (namespace, kvcluster) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)"}[5m]))
+          > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests fail.
+          description: "{{ $value | humanizePercentage }} of the requests to {{ $labels.namespace }}/{{ $labels.kvcluster }} fail."
+      - alert: KVClusterRequestsSlow
+        expr: histogram_quantile(0.99, sum by (namespace, kvcluster, le) (rate(grpc_server_handling_seconds_bucket{job="kvnode", grpc_method=~"Range|Put|DeleteRange|Txn"}[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests are slow.
+          description: "1 % of the requests to {{ $labels.namespace }}/{{ $labels.kvcluster }} take more than {{ $value | humanizeDuration }}."
+      - alert: KVClusterPeersSlow
+        expr: histogram_quantile(0.99, sum by (namespace, kvcluster, pod, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{job="kvnode"}[5m]))) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Members answer each other slowly.
+          description: "{{ $labels.namespace }}/{{ $labels.pod }} waits up to {{ $value | humanizeDuration }} for other members."
+      - alert: KVClusterMemoryShort
+        expr: sum by (namespace, kvcluster, pod) (rate(kvnode_memory_refusals_total{job="kvnode"}[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A member lacks memory for its clients.
+          description: "{{ $labels.namespace }}/{{ $labels.pod }} keeps using up its memory budget."
+
+  - name: kvcluster.storage
+    rules:
+      - alert: KVClusterOutOfSpace
+        expr: |-
+          max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", alarm_type="NOSPACE"}) == 1
+          or
+          count by (namespace, kvcluster) (kvnode_disk_free_bytes{job="kvnode"} < kvnode_disk_reserve_bytes{job="kvnode"})
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: A cluster refuses writes for lack of space.
+          description: "The quota or a disk of {{ $labels.namespace }}/{{ $labels.kvcluster }} is full."
+      # Members begin to compact at 70 %, so this fires only if that doesn't help or is turned off.
+      - alert: KVClusterQuotaNearlyFull
+        expr: max by (namespace, kvcluster) (etcd_mvcc_db_total_size_in_bytes{job="kvnode"} / (etcd_server_quota_backend_bytes{job="kvnode"} > 0)) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The data will soon reach the quota.
+          description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} uses {{ $value | humanizePercentage }} of its quota."
+      - alert: KVClusterDiskNearlyFull
+        expr: min by (namespace, kvcluster, pod) (kvnode_disk_free_bytes{job="kvnode"} < 2 * kvnode_disk_reserve_bytes{job="kvnode"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A member's disk is nearly full.
+          description: "{{ $labels.namespace }}/{{ $labels.pod }} has {{ $value | humanize1024 }}B of disk left."
+      - alert: KVClusterDiskSlow
+        expr: histogram_quantile(0.99, sum by (namespace, kvcluster, pod, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="kvnode"}[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A member's disk is slow.
+          description: "1 % of the log writes of {{ $labels.namespace }}/{{ $labels.pod }} take more than {{ $value | humanizeDuration }}."
+      - alert: KVClusterDiskStalled
+        expr: max by (namespace, kvcluster, pod) (kvnode_disk_stalled{job="kvnode"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A member's disk doesn't answer.
+          description: "A write of {{ $labels.namespace }}/{{ $labels.pod }} to its disk doesn't return."
+
+  - name: kvcluster.certificates
+    rules:
+      - alert: KVClusterCertificateInvalid
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="CertificatesValid", status="False"}[2m])) == 1
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Hibernated", status="True"}[2m])) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A certificate can't work.
+          description: "New connections to or within {{ $labels.namespace }}/{{ $labels.kvcluster }} may fail. Don't restart its members."
+      - alert: KVClusterCertificateExpiring
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="CertificatesFresh", status="False"}[2m])) == 1
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Hibernated", status="True"}[2m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires soon.
+          description: "A certificate or authority of {{ $labels.namespace }}/{{ $labels.kvcluster }} was not renewed in time."
+
+  - name: kvcluster.monitoring
+    rules:
+      # A pod that Prometheus hasn't discovered has no `up`, so compare with the operator's count.
+      - alert: KVClusterMetricsMissing
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_ready_replicas{job="kvoperator"}[2m])) > 0
+          unless
+          sum by (namespace, kvcluster) (up{job="kvnode"}) >= max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_ready_replicas{job="kvoperator"}[2m]))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus can't read the metrics of members.
+          description: "Ready members of {{ $labels.namespace }}/{{ $labels.kvcluster }} are not scraped, so their alerts can't fire."
+      - alert: KVOperatorDown
+        expr: absent(kvoperator_is_leader{job="kvoperator"} == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No operator is active.
+          description: No operator is active, or Prometheus can't reach it. Nothing repairs clusters, and many alerts can't fire.
+      - alert: KVOperatorFailing
+        expr: sum(rate(kvoperator_reconcile_passes_total{job="kvoperator", outcome!="done"}[5m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The operator keeps failing.
+          description: For half an hour, some of the operator's work has ended with errors.

@@ -1,0 +1,253 @@
+"""promtool plays a fault for each alert of the chart, and events that must cause none.
+
+Each case changes some series of a healthy cluster, with one value a minute. It lists all alerts that fire.
+"""
+
+import json
+import re
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from kvoperator.model.status import ClusterStatus
+from kvtest.helm import CHARTS, needs_helm, one, template
+from kvtest.operator.mistakes import lose_node, settled, turns
+from kvtest.operator.world import World
+from kvtest.prometheus import needs_prometheus
+
+pytestmark = [needs_helm, needs_prometheus]
+
+CLUSTER = 'namespace="apps", kvcluster="demo"'
+OPERATOR = "system/release-kvcluster"
+PODS = ("demo-0", "demo-1", "demo-2")
+Series = Mapping[str, str | None]
+"""Values in promtool's notation; a single number holds for the whole time. None removes the series."""
+
+
+def members(metric: str, values: str | None, labels: str = "", pods: tuple[str, ...] = PODS) -> Series:
+    return {f'{metric}{{job="{OPERATOR}-kvnode", {CLUSTER}, pod="{pod}", {labels}}}': values for pod in pods}
+
+
+def first(metric: str, values: str | None, labels: str = "") -> Series:
+    return members(metric, values, labels, PODS[:1])
+
+
+def operator(metric: str, values: str | None, labels: str = CLUSTER, pod: str = "active") -> Series:
+    return {f'kvoperator_{metric}{{job="{OPERATOR}", pod="{pod}", {labels}}}': values}
+
+
+def condition(name: str, status: str, values: str | None, pod: str = "active") -> Series:
+    return operator("cluster_condition", values, f'{CLUSTER}, condition="{name}", status="{status}"', pod)
+
+
+def durations(metric: str, limit_s: str, labels: str = "") -> Series:
+    """A histogram of the first member. All durations are between half the limit and the limit."""
+    counts = {str(float(limit_s) / 2): "0", limit_s: "0+60x70", "+Inf": "0+60x70"}
+    buckets = (first(f"{metric}_bucket", count, f'le="{le}", {labels}') for le, count in counts.items())
+    return {name: values for bucket in buckets for name, values in bucket.items()}
+
+
+def handled(service: str, code: str, values: str, kind: str = "unary") -> Series:
+    labels = f'grpc_service="{service}", grpc_type="{kind}", grpc_code="{code}"'
+    return first("grpc_server_handled_total", values, labels)
+
+
+def reported(world: World) -> Series:
+    """The conditions and the count of ready pods, as the operator's own code exports them."""
+    series = dict.fromkeys(name for name in HEALTHY if "kvoperator_cluster_" in name)
+    for family in world.reconciler.tools.metrics.registry.collect():
+        for sample in family.samples:
+            if sample.name == "kvoperator_cluster_condition":
+                series |= condition(sample.labels["condition"], sample.labels["status"], str(sample.value))
+            elif sample.name.startswith("kvoperator_cluster_"):
+                series |= operator(sample.name.removeprefix("kvoperator_"), str(sample.value))
+    return series
+
+
+HEALTHY: Series = {
+    **members("up", "1"),
+    **members("etcd_server_has_leader", "1"),
+    **members("etcd_server_leader_changes_seen_total", "1"),
+    **members("etcd_mvcc_db_total_size_in_bytes", "700"),
+    **members("etcd_server_quota_backend_bytes", "1000"),
+    **members("kvnode_disk_free_bytes", "900"),
+    **members("kvnode_disk_reserve_bytes", "100"),
+    **members("kvnode_disk_stalled", "0"),
+    **members("kvnode_memory_refusals_total", "3"),
+    **handled("etcdserverpb.KV", "OK", "0+600x70"),
+    **handled("etcdserverpb.KV", "Unavailable", "0+6x70"),
+    **operator("is_leader", "1", ""),
+    **operator("is_leader", "0", "", "standby"),
+    **operator("reconcile_passes_total", "0+6x70", 'outcome="done"'),
+    **operator("cluster_ready_replicas", "3"),
+    **condition("Available", "True", "1"),
+    **condition("Ready", "True", "1"),
+    **condition("Degraded", "True", "0"),
+    **condition("Degraded", "False", "1"),
+}
+NO_MEMBERS: Series = dict.fromkeys(name for name in HEALTHY if "-kvnode" in name)
+NO_QUORUM = {**condition("Available", "True", "0"), **condition("Degraded", "False", "0")}
+
+
+class Case(NamedTuple):
+    series: Series
+    alerts: str = ""
+    """Names, each with the member's pod after a slash if the alert is about one member."""
+    minute: int = 22
+    """When to look. It is later than most alerts wait, and each minute costs CPU time."""
+
+
+FAULTS = {
+    "KVClusterUnavailable": NO_QUORUM,
+    "KVClusterNoLeader": members("etcd_server_has_leader", "0"),
+    "KVClusterDegraded": {**condition("Degraded", "True", "1"), **condition("Ready", "True", "0")},
+    "KVClusterNotReady": condition("Ready", "True", "0"),
+    "KVClusterUpgradeStuck": condition("Upgraded", "False", "1"),
+    "KVClusterLeaderChanges": members("etcd_server_leader_changes_seen_total", "0+6x70"),
+    "KVClusterRequestsFailing": handled("etcdserverpb.KV", "Unavailable", "0+60x70"),
+    "KVClusterRequestsSlow": durations("grpc_server_handling_seconds", "2.5", 'grpc_method="Put"'),
+    "KVClusterPeersSlow/demo-0": durations("etcd_network_peer_round_trip_time_seconds", "0.8"),
+    "KVClusterMemoryShort/demo-0": first("kvnode_memory_refusals_total", "0+1x70"),
+    "KVClusterOutOfSpace": members("etcd_debugging_server_alarms", "1", 'alarm_type="NOSPACE"'),
+    "KVClusterQuotaNearlyFull": members("etcd_mvcc_db_total_size_in_bytes", "850"),
+    "KVClusterDiskNearlyFull/demo-0": first("kvnode_disk_free_bytes", "150"),
+    "KVClusterDiskSlow/demo-0": durations("etcd_disk_wal_fsync_duration_seconds", "1"),
+    "KVClusterDiskStalled/demo-0": first("kvnode_disk_stalled", "1"),
+    "KVClusterCertificateInvalid": condition("CertificatesValid", "False", "1"),
+    "KVClusterCertificateExpiring": condition("CertificatesFresh", "False", "1"),
+    "KVClusterMetricsMissing": first("up", "0"),
+    "KVOperatorDown": operator("is_leader", None, ""),
+    "KVOperatorFailing": operator("reconcile_passes_total", "0+6x70", 'outcome="bug"'),
+}
+CASES = {
+    "healthy": Case({}, minute=65),
+    "idle": Case({name: "0" for name in HEALTHY if name.startswith("grpc")}),
+    "no quota": Case(members("etcd_server_quota_backend_bytes", "0")),
+    "a full disk": Case(
+        first("kvnode_disk_free_bytes", "50"), "KVClusterOutOfSpace KVClusterDiskNearlyFull/demo-0"
+    ),
+    "no member is discovered": Case(NO_MEMBERS, "KVClusterMetricsMissing"),
+    "one member is cut off": Case(first("etcd_server_has_leader", "0")),
+    "watches and locks end with errors": Case(
+        {
+            **handled("etcdserverpb.Watch", "Unavailable", "0+600x70", "bidi_stream"),
+            **handled("v3lockpb.Lock", "DeadlineExceeded", "0+600x70"),
+        }
+    ),
+    "clients make mistakes": Case(handled("etcdserverpb.KV", "PermissionDenied", "0+600x70")),
+    "a defragmentation is slow": Case(
+        durations("grpc_server_handling_seconds", "10", 'grpc_method="Defragment"')
+    ),
+    "a rolling restart": Case(
+        members("etcd_server_leader_changes_seen_total", "7x10 8 1 2 3x20", pods=PODS[:1]), minute=20
+    ),
+    "a short election": Case(members("etcd_server_has_leader", "1x9 0 0 1x9"), minute=11),
+    "the other operator takes over during a fault": Case(
+        {
+            **condition("Degraded", "True", "1x19 stale"),
+            **condition("Degraded", "True", "_x21 1x9", "standby"),
+            **operator("is_leader", "1x19 stale", ""),
+            **operator("is_leader", "0x20 1x9", "", "standby"),
+        },
+        "KVClusterDegraded",
+        minute=23,
+    ),
+    "a cluster is deleted": Case(
+        {
+            **{
+                name: f"{value}x9 stale"
+                for name, value in HEALTHY.items()
+                if CLUSTER in name and "x" not in value
+            },
+            **condition("Available", "True", "1x8 0 stale"),
+            **condition("Degraded", "False", "1x8 0 stale"),
+        },
+        minute=13,
+    ),
+}
+
+
+async def cases_of_the_operator() -> dict[str, Case]:
+    world = World(1)
+    for _ in range(3):
+        await world.operator_pass()
+    cases = {
+        "being created": Case({**NO_MEMBERS, **reported(world)}, minute=30),
+        "never created": Case({**NO_MEMBERS, **reported(world)}, "KVClusterNotReady", 65),
+    }
+    world = await settled(tls={"managed": True})
+    cases["settled"] = Case(reported(world))
+    world.change_spec({"hibernated": True})
+    await turns(world, 20)
+    assert world.condition("Hibernated")["status"] == "True"
+    cases["hibernated"] = Case({**NO_MEMBERS, **reported(world)}, minute=65)
+
+    world = await settled()
+    lose_node(world, "demo-2")
+    await turns(world, 3)
+    cases["one node is lost"] = Case(reported(world), "KVClusterDegraded")
+    lose_node(world, "demo-1")
+    await turns(world, 3)
+    cases["two nodes are lost"] = Case(reported(world), "KVClusterUnavailable", minute=5)
+    return cases
+
+
+@pytest.fixture(scope="module")
+def rules() -> dict:
+    values = {"crds": {"install": False}, "monitoring": {"enabled": True}}
+    return one(template(CHARTS / "kvcluster", values), "PrometheusRule")["spec"]
+
+
+def promtool_test(name: str, case: Case, severities: Mapping[str, str]) -> dict:
+    firing = []
+    for alert, _, pod in (word.partition("/") for word in case.alerts.split()):
+        where = 'namespace="system"' if alert.startswith("KVOperator") else CLUSTER
+        labels = f'alertname="{alert}", alertstate="firing", severity="{severities[alert]}", pod="{pod}"'
+        firing.append({"labels": "ALERTS{" + labels.replace(', pod=""', "") + f", {where}}}", "value": 1})
+    series = {**HEALTHY, **case.series}
+    return {
+        "name": name,
+        "interval": "1m",
+        "input_series": [
+            {"series": selector, "values": values if "x" in values else f"{values}x70"}
+            for selector, values in series.items()
+            if values is not None
+        ],
+        "promql_expr_test": [
+            {"expr": 'ALERTS{alertstate="firing"}', "eval_time": f"{case.minute}m", "exp_samples": firing}
+        ],
+    }
+
+
+async def test_each_alert_fires_for_its_fault_and_for_nothing_else(rules: dict, tmp_path: Path) -> None:
+    alerts = [rule for group in rules["groups"] for rule in group["rules"]]
+    severities = {rule["alert"]: rule["labels"]["severity"] for rule in alerts}
+    assert {name.partition("/")[0] for name in FAULTS} == set(severities)
+    cases = CASES | await cases_of_the_operator()
+    waits = {rule["alert"]: int(rule["for"].replace("1h", "60m").removesuffix("m")) for rule in alerts}
+    for name, series in FAULTS.items():
+        cases[name] = Case(series, name, waits[name.partition("/")[0]] + 2)
+    tests = [promtool_test(name, case, severities) for name, case in cases.items()]
+    (tmp_path / "rules.yaml").write_text(json.dumps(rules))
+    (tmp_path / "tests.yaml").write_text(json.dumps({"rule_files": ["rules.yaml"], "tests": tests}))
+    command = ["promtool", "test", "rules", "tests.yaml"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_descriptions_name_only_labels_that_the_alert_has(rules: dict) -> None:
+    for rule in (rule for group in rules["groups"] for rule in group["rules"]):
+        kept = re.search(r" by \(([^)]*)\)", rule["expr"])
+        named = re.findall(r"\$labels\.(\w+)", rule["annotations"]["description"])
+        assert set(named) <= set(kept[1].split(", ") if kept else ()), rule["alert"]
+
+
+async def test_a_condition_that_a_cluster_no_longer_has_is_no_longer_exported() -> None:
+    world = await settled(tls={"managed": True})
+    metrics = world.reconciler.tools.metrics
+    status = ClusterStatus(observed_generation=1, replicas=0, ready_replicas=0, selector="", conditions=())
+    assert any("CertificatesFresh" in name for name in reported(world))
+    metrics.show("apps", "demo", status, 3)
+    assert not any("condition" in name for name, value in reported(world).items() if value)

@@ -1,0 +1,142 @@
+"""The dashboard's queries and the alerts' expressions in a real Prometheus.
+
+It scrapes three real members, and the operator's own metrics and HTTP server after its passes over a
+simulated Kubernetes. The labels come from the chart's PodMonitors and the operator's pods.
+"""
+
+import asyncio
+import contextlib
+import json
+import math
+import re
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from kvclient import Client, KvClientError
+from kvoperator.base.metrics import Metrics
+from kvoperator.clients.kube import PODS
+from kvoperator.runtime.http import serve
+from kvtest.helm import CHARTS, needs_helm, one, template
+from kvtest.operator.mistakes import settled
+from kvtest.operator.world import NAME, NAMESPACE
+from kvtest.ports import free_port
+from kvtest.processes import ClusterProcesses, wait_until
+from kvtest.prometheus import Prometheus, needs_prometheus, running_prometheus, scrape_config
+
+pytestmark = [needs_helm, needs_prometheus, pytest.mark.slow]
+
+VARIABLES = {"$namespace": NAMESPACE, "$kvcluster": NAME, "$__rate_interval": "5m"}
+ONLY_DURING_FAULTS = {"etcd_debugging_server_alarms"}
+
+
+def filled(query: str) -> str:
+    return re.sub(r"\$\w+", lambda found: VARIABLES[found[0]], query)
+
+
+def until_none_is_left(find: Callable[[], list[str]]) -> None:
+    deadline_s = time.monotonic() + 90
+    while left := find():
+        assert time.monotonic() < deadline_s, left
+        time.sleep(0.5)
+
+
+def check_dashboard(prometheus: Prometheus, board: dict, client: Client) -> None:
+    queries = [filled(target["expr"]) for panel in board["panels"] for target in panel.get("targets", ())]
+
+    def without_data() -> list[str]:
+        client.put("key", "value")
+        client.get("key")
+        if prometheus.query("count(up == 1) == 5"):
+            queries[:] = [
+                query
+                for query in queries
+                if not any(math.isfinite(value) for _, value in prometheus.query(query))
+            ]
+        return queries
+
+    print(len(queries), "queries")
+    until_none_is_left(without_data)
+    for variable in board["templating"]["list"]:
+        if variable["type"] == "query":
+            selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", filled(variable["query"])).groups()
+            assert prometheus.ask(f"label/{label}/values", {"match[]": selector}) == [VARIABLES[f"${label}"]]
+
+
+def check_selectors(prometheus: Prometheus, expressions: list[str]) -> None:
+    """Every metric exists, and has series with the labels that the expression asks for."""
+    selectors = {found for text in expressions for found in re.findall(r"\w+\{[^}]*\}", filled(text))}
+    assert len(selectors) > 40
+    # A cluster has these conditions only at times. test_alerts.py plays hibernation with the operator's code.
+    selectors = {re.sub(r'"(Hibernated|Upgraded)"', '"Ready"', each) for each in selectors}
+    selectors = {each.replace('outcome!="done"', 'outcome="done"') for each in selectors}
+    needed = [each for each in selectors if each.partition("{")[0] not in ONLY_DURING_FAULTS]
+    until_none_is_left(lambda: [each for each in needed if not prometheus.query(each)])
+
+
+def check_faults(
+    prometheus: Prometheus, alerts: dict[str, str], cluster: ClusterProcesses, client: Client
+) -> None:
+    def holds(alert: str) -> bool:
+        found = [labels for labels, _ in prometheus.query(alerts[alert])]
+        return found == [{"namespace": NAMESPACE, "kvcluster": NAME}]
+
+    for expression in alerts.values():
+        prometheus.query(expression)
+    # On a busy machine, the others may hold for a moment.
+    quiet = ("KVClusterUnavailable", "KVClusterNoLeader", "KVClusterMetricsMissing", "KVOperatorDown")
+    until_none_is_left(lambda: [alert for alert in quiet if prometheus.query(alerts[alert])])
+
+    def is_full() -> bool:
+        with contextlib.suppress(KvClientError):
+            client.put("large", bytes(1_000_000))
+        return bool(prometheus.query('etcd_debugging_server_alarms{alarm_type="NOSPACE"}'))
+
+    wait_until(is_full, what="the quota is used up")
+    until_none_is_left(lambda: [] if holds("KVClusterOutOfSpace") else ["KVClusterOutOfSpace"])
+    cluster[1].kill()
+    cluster[2].kill()
+    lost = ("KVClusterNoLeader", "KVClusterMetricsMissing")
+    until_none_is_left(lambda: [alert for alert in lost if not holds(alert)])
+
+
+def check_all(folder: Path, operator_ports: list[int], member_pods: list[dict]) -> None:
+    values = {"crds": {"install": False}, "monitoring": {"enabled": True, "interval": "1s"}}
+    objects = template(CHARTS / "kvcluster", values)
+    board = json.loads(one(objects, "ConfigMap")["data"]["kvcluster.json"])
+    groups = one(objects, "PrometheusRule")["spec"]["groups"]
+    alerts = {rule["alert"]: rule["expr"] for group in groups for rule in group["rules"]}
+    of_operator, of_members = (each for each in objects if each["kind"] == "PodMonitor")
+    pod = one(objects, "Deployment")["spec"]["template"]["metadata"] | {"namespace": "system"}
+
+    cluster = ClusterProcesses(folder, 3, flags={"quota-backend-bytes": "4000000"})
+    cluster[0].flags["metrics"] = "extensive"
+    ports = (member.metrics_port for member in cluster)
+    scrapes = [
+        scrape_config(of_operator, {port: pod | {"name": f"operator-{port}"} for port in operator_ports}),
+        scrape_config(of_members, dict(zip(ports, member_pods, strict=True))),
+    ]
+    with (
+        running_prometheus(folder, scrapes) as prometheus,
+        cluster,
+        Client(cluster.endpoints[:1], timeout_s=60) as client,
+    ):
+        check_dashboard(prometheus, board, client)
+        panels = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
+        check_selectors(prometheus, [*alerts.values(), *panels])
+        check_faults(prometheus, alerts, cluster, client)
+
+
+async def test_every_query_returns_data_and_real_faults_meet_the_alerts(tmp_path: Path) -> None:
+    world = await settled(tls={"managed": True})
+    active, standby = world.reconciler.tools.metrics, Metrics()
+    active.is_leader.set(1)  # the process does these two, not the passes
+    active.passes.labels("done").inc()
+    pods = [pod["metadata"] for pod in world.kube.all(PODS, NAMESPACE)]
+    ports = [free_port(), free_port()]
+    async with contextlib.AsyncExitStack() as stack:
+        for port, metrics in zip(ports, (active, standby), strict=True):
+            site = await serve(port, metrics.registry, lambda: True, lambda: True)
+            stack.push_async_callback(site.cleanup)
+        await asyncio.to_thread(check_all, tmp_path, ports, pods)
