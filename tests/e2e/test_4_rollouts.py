@@ -64,7 +64,8 @@ def released_image(environment, tmp_path) -> str:
     if environment.lab is None:
         pytest.skip(f"set E2E_RELEASED_NODE_IMAGE to the members' image of commit {RELEASE}")
     image = f"localhost/kvcluster-node:{RELEASE}"
-    run((environment.lab, "image", str(unpack(RELEASE, tmp_path)), image, "--target", "node"), timeout_s=1800)
+    build = (environment.lab, "image", str(unpack(RELEASE, tmp_path)), image, "--target", "node")
+    run(("nsenter", "--target", os.environ["E2E_RUNNER_PID"], "--net", "--mount", *build), timeout_s=1800)
     return image
 
 
