@@ -43,9 +43,11 @@ class BboltReader:
             raise SnapshotError(name, problem)
         self._page_bytes = meta.page_bytes
         self._page_count = meta.page_count
-        if size_bytes < (needed := meta.page_count * meta.page_bytes):
-            raise SnapshotError(name, f"it ends too early, after {size_bytes} of {needed} bytes")
+        if size_bytes < meta.size_bytes:
+            raise SnapshotError(name, f"it ends too early, after {size_bytes} of {meta.size_bytes} bytes")
         self._root = meta.root
+        #: bbolt removes empty leaves, but its repair tool leaves them in place of damaged ones.
+        self.allows_empty_leaves = False
 
     def buckets(self) -> dict[bytes, bytes]:
         """Return the buckets by name, in order, each in the form that ``leaves`` takes."""
@@ -92,14 +94,18 @@ class BboltReader:
                 if not count or len(path) > _MAX_DEPTH:
                     raise self._damaged(page, "is a branch that leads to no leaf")
                 table = data[HEADER.size : HEADER.size + count * BRANCH_ELEMENT.size]
-                children = [element[2] for element in BRANCH_ELEMENT.iter_unpack(table)]
+                elements = list(BRANCH_ELEMENT.iter_unpack(table))
+                # The keys follow the table.  If the count is too low, whole subtrees would be missing.
+                if elements[0][0] != len(table):
+                    raise self._damaged(page, "has a wrong element")
+                children = [element[2] for element in elements]
                 path.append(children if backwards else children[::-1])
             elif pairs := self._pairs(page, data, flags):
                 if pairs[0][0] <= last and not backwards:
                     raise self._damaged(page, "has keys that are out of order")
                 last = pairs[-1][0]
                 yield pairs
-            elif page != root:
+            elif page != root and not self.allows_empty_leaves:
                 raise self._damaged(page, "is an empty leaf")
 
     def _node(self, page: int, seen: bytearray) -> tuple[int, int, bytes]:

@@ -18,6 +18,7 @@ from kvnode.etcd_files.bbolt_reader import BboltReader
 from kvnode.etcd_files.schema import (
     AUTH_ENABLED,
     AUTH_REVISION,
+    BUCKETS,
     DIGEST_BYTES,
     FINISHED,
     LEASE_RECORD,
@@ -71,9 +72,13 @@ class EtcdSnapshot:
         self._is_verified = digest.hex() == self._sha256
         if digest and checks_hash and not self._is_verified:
             raise SnapshotError(name, "it is damaged: the SHA-256 at the end does not match")
+        self._file.allows_empty_leaves = self._is_verified  # then a running etcd has sent them
         self._buckets = self._file.buckets()
         if not {b"key", b"meta"} <= self._buckets.keys():
             raise SnapshotError(name, "it is a bbolt database, but not one of etcd")
+        # A damaged name must not lose all leases, or turn authentication off.
+        if self._buckets.keys() - set(BUCKETS) and (missing := set(BUCKETS) - self._buckets.keys()):
+            raise self._damaged(f"the bucket {min(missing).decode()}")
         self._finished = self._mark(FINISHED)
         compact_revision = max(self._finished, self._mark(SCHEDULED))
         last = next(self._file.leaves(self._buckets[b"key"], backwards=True), None)

@@ -57,6 +57,10 @@ class Meta(NamedTuple):
     #: The pages in use have lower numbers.  The file may be longer.
     page_count: int
 
+    @property
+    def size_bytes(self) -> int:
+        return self.page_count * self.page_bytes
+
     def encode(self, page: int) -> bytes:
         """Return meta page 0 or 1 of a file without a free list, which bbolt rebuilds when it opens it."""
         numbers = (self.root, 0, _NO_FREE_LIST, self.page_count, self.transaction)
