@@ -99,6 +99,9 @@ class ReadView(Protocol):
 class Snapshot(ReadView, Protocol):
     """The data at one moment.  While it is open, overwritten data keep using disk space."""
 
+    def sketch(self) -> Iterator[tuple[bytes, bytes]]:
+        """Like ``iterate``, but a revision with a large value may be zeros of the same length."""
+
     def close(self) -> None:
         """Release the snapshot; reading it afterwards raises StorageClosedError.  Idempotent."""
 

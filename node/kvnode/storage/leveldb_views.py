@@ -28,6 +28,7 @@ from kvnode.storage.values import (
     ValueFiles,
     ValueReader,
     is_reference,
+    without_value,
 )
 
 __all__ = ["InUse", "LevelDbSnapshot", "LevelDbView"]
@@ -236,6 +237,10 @@ class LevelDbSnapshot(LevelDbView):
     def references(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records in a range that refer to a value elsewhere."""
         return (pair for pair in self._scan(start, stop) if is_reference(*pair))
+
+    def sketch(self) -> Iterator[tuple[bytes, bytes]]:
+        for pair in self._scan(None, None):
+            yield (pair[0], bytes(without_value(pair[1])[1])) if is_reference(*pair) else pair
 
     def close(self) -> None:
         snapshot, self._snapshot = self._snapshot, None

@@ -135,6 +135,9 @@ class MemorySnapshot(_View):
         super().__init__(path, version)
         version.readers += 1
 
+    def sketch(self) -> Iterator[tuple[bytes, bytes]]:
+        return self.iterate()
+
     def close(self) -> None:
         if not self._is_closed:
             self._is_closed = True

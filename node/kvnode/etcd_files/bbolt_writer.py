@@ -1,0 +1,140 @@
+"""Writes the pages of a bbolt file from front to back, with one path of a tree in memory.
+
+Children precede their parents, so the root is the last page.  The meta pages come first in the file, but
+depend on its length.  So a stream needs two writers: one that only counts pages, and one that makes them.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from kvnode.etcd_files.pages import (
+    BRANCH,
+    BRANCH_ELEMENT,
+    BUCKET,
+    HEADER,
+    IS_BUCKET,
+    LEAF,
+    LEAF_ELEMENT,
+    Meta,
+)
+
+__all__ = ["BboltWriter"]
+
+Pair = tuple[bytes, bytes]
+
+#: What etcd uses on most machines.
+_PAGE_BYTES: Final = 4096
+#: Children of a branch.  The last branch of a level may have one more, which still fits into a page.
+_CHILDREN: Final = 118
+
+
+class BboltWriter:
+    """Writes one file.
+
+    Args:
+        piece_bytes: The most that a piece has.
+        only_counts: Make no pages.  The pieces are empty then, and only let the caller do other work.
+    """
+
+    def __init__(self, piece_bytes: int, *, only_counts: bool = False) -> None:
+        self._piece_bytes = piece_bytes
+        self._only_counts = only_counts
+        self._page_count = 2
+        #: Pages that were not yielded yet, and the number of the first one.
+        self._pages: list[bytes] = []
+        self._first_page = 2
+        #: For each level of the current tree, lowest first: first key and page of nodes without a parent yet.
+        self._levels: list[list[tuple[bytes, int]]] = []
+
+    def meta_pages(self) -> bytes:
+        """Return the beginning of the file, once ``pieces`` has ended."""
+        count = self._page_count
+        return b"".join(Meta(2 - page, _PAGE_BYTES, count - 1, count).encode(page) for page in (0, 1))
+
+    def pieces(self, buckets: Iterable[tuple[bytes, Iterable[Pair]]]) -> Iterator[bytes]:
+        """Yield all after the meta pages.  The buckets may come in any order, but their keys must ascend."""
+        roots: list[Pair] = []
+        for name, pairs in buckets:
+            self._levels = []
+            for leaf, size_bytes in _leaves(pairs):
+                page = self._allocate(size_bytes) if self._only_counts else self._leaf(leaf, 0)
+                self._add(0, leaf[0][0] if leaf else b"", page)
+                if (self._page_count - self._first_page + 1) * _PAGE_BYTES > self._piece_bytes:
+                    yield from self._take()
+            roots.append((name, BUCKET.pack(self._root(), 0)))
+        self._leaf(sorted(roots), IS_BUCKET)
+        yield from self._take()
+
+    def _take(self) -> Iterator[bytes]:
+        data = b"".join(self._pages)
+        self._pages, self._first_page = [], self._page_count
+        for at in range(0, len(data) or 1, self._piece_bytes):
+            yield data[at : at + self._piece_bytes]
+
+    def _add(self, level: int, key: bytes, page: int) -> None:
+        if level == len(self._levels):
+            self._levels.append([])
+        nodes = self._levels[level]
+        nodes.append((key, page))
+        # Two stay behind, because bbolt panics when it rebalances below a branch with a single child.
+        if len(nodes) == _CHILDREN + 2:
+            self._add(level + 1, nodes[0][0], self._branch(nodes[:_CHILDREN]))
+            del nodes[:_CHILDREN]
+
+    def _root(self) -> int:
+        level = 0
+        while len(nodes := self._levels[level]) > 1:
+            level += 1
+            self._add(level, nodes[0][0], self._branch(nodes))
+        return nodes[0][1]
+
+    def _branch(self, children: list[tuple[bytes, int]]) -> int:
+        table, position = [], len(children) * BRANCH_ELEMENT.size
+        for key, page in children:
+            table.append(BRANCH_ELEMENT.pack(position, len(key), page))
+            position += len(key) - BRANCH_ELEMENT.size
+        return self._node(BRANCH, len(children), b"".join(table + [key for key, _ in children]))
+
+    def _leaf(self, pairs: list[Pair], flags: int) -> int:
+        table: list[bytes] = []
+        data: list[bytes] = []
+        position, pack = len(pairs) * LEAF_ELEMENT.size, LEAF_ELEMENT.pack
+        for pair in pairs:
+            key_bytes, value_bytes = len(pair[0]), len(pair[1])
+            table.append(pack(flags, position, key_bytes, value_bytes))
+            position += key_bytes + value_bytes - 16
+            data += pair
+        return self._node(LEAF, len(pairs), b"".join(table + data))
+
+    def _node(self, kind: int, count: int, body: bytes) -> int:
+        size_bytes = HEADER.size + len(body)
+        page = self._allocate(size_bytes)
+        if not self._only_counts:
+            header = HEADER.pack(page, kind, count, self._page_count - page - 1)
+            self._pages += (header, body, bytes(-size_bytes % _PAGE_BYTES))
+        return page
+
+    def _allocate(self, size_bytes: int) -> int:
+        page = self._page_count
+        self._page_count += -(-size_bytes // _PAGE_BYTES)
+        return page
+
+
+def _leaves(pairs: Iterable[Pair]) -> Iterator[tuple[list[Pair], int]]:
+    """Divide pairs into leaves, each with its size.  Yield an empty one if there are no pairs.
+
+    A leaf grows by further pages until at most an eighth of it is unused.  Otherwise values of a little over
+    2 KiB would double the size of the file, which counts against etcd's quota.
+    """
+    leaf: list[Pair] = []
+    used, room = HEADER.size, _PAGE_BYTES
+    for pair in pairs:
+        needed = 16 + len(pair[0]) + len(pair[1])
+        if used + needed > room:
+            if room - used <= room // 8:
+                yield leaf, used
+                leaf, used = [], HEADER.size
+            room = used + needed + -(used + needed) % _PAGE_BYTES
+        leaf.append(pair)
+        used += needed
+    yield leaf, used

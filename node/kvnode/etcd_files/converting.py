@@ -1,0 +1,45 @@
+"""Writes an open snapshot of either kind in either format."""
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from kvnode.etcd_files.exporting import export
+from kvnode.etcd_files.opening import EtcdSnapshot, OwnSnapshot
+from kvnode.storage.snapshots import SnapshotWriter
+
+__all__ = ["convert"]
+
+_PIECE_BYTES: Final = 1 << 20
+
+
+def convert(snapshot: OwnSnapshot | EtcdSnapshot, *, to_etcd: bool) -> Iterator[bytes]:
+    """Yield the new file in pieces.  The last one is the SHA-256 of the others.
+
+    Raises:
+        SnapshotError: The snapshot is damaged.
+    """
+    snapshot.sha256()  # checks all of it first, in little memory
+    pieces: Iterable[bytes]
+    if to_etcd:
+        pieces = export(snapshot.header, snapshot.records, snapshot.records, _PIECE_BYTES)
+    else:
+        pieces = SnapshotWriter(_View(snapshot), snapshot.header, chunk_bytes=_PIECE_BYTES)
+    digest = hashlib.sha256()
+    for piece in pieces:
+        digest.update(piece)
+        yield piece
+    yield digest.digest()
+
+
+class _View:
+    """The part of ``ReadView`` that ``SnapshotWriter`` uses."""
+
+    def __init__(self, snapshot: OwnSnapshot | EtcdSnapshot) -> None:
+        self._snapshot = snapshot
+
+    def get(self, key: bytes, /) -> bytes | None:
+        raise TypeError("a snapshot can only be read in order")
+
+    def iterate(self, *_: object, **__: object) -> Iterator[tuple[bytes, bytes]]:
+        return self._snapshot.records()

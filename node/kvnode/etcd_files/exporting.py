@@ -1,0 +1,113 @@
+"""Writes the records of a member's state as a database that etcd 3.4 to 3.7 restore.
+
+It has no members and no alarms, because a restore replaces them.  It has no ``storageVersion`` either: etcd
+refuses a version above its own, and accepts a file without one.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+
+from kvnode.auth.store import ENABLED_KEY, REVISION_KEY
+from kvnode.etcd_files.bbolt_writer import BboltWriter
+from kvnode.etcd_files.schema import (
+    AUTH_ENABLED,
+    AUTH_REVISION,
+    BUCKETS,
+    FINISHED,
+    LEASE_RECORD,
+    SCHEDULED,
+    encode_lease,
+    revision_bytes,
+)
+from kvnode.mvcc.store import COMPACTED_KEY, NEVER_COMPACTED
+from kvnode.storage.keyspace import (
+    LEASE_PREFIX,
+    META_PREFIX,
+    REVISION_PREFIX,
+    ROLE_PREFIX,
+    USER_PREFIX,
+    id_of_key,
+    is_seal_key,
+)
+from kvnode.storage.seal import FIRST_REVISION
+from kvnode.storage.snapshots import SnapshotHeader
+
+__all__ = ["export"]
+
+Record = tuple[bytes, bytes]
+
+
+def export(
+    header: SnapshotHeader,
+    sketch: Callable[[], Iterable[Record]],
+    records: Callable[[], Iterable[Record]],
+    piece_bytes: int,
+) -> Iterator[bytes]:
+    """Yield the database in pieces, without a SHA-256.  They are empty until its length is known.
+
+    Args:
+        sketch: Yields the same as ``records``, but only the lengths of the revisions' values matter.
+        records: Yields the state in key order.
+    """
+    counter = BboltWriter(piece_bytes, only_counts=True)
+    yield from counter.pieces(_Buckets(header, sketch()))
+    yield counter.meta_pages()
+    writer = BboltWriter(piece_bytes)
+    yield from writer.pieces(_Buckets(header, records()))
+    assert writer.meta_pages() == counter.meta_pages(), "the state has changed during its export"
+
+
+class _Buckets:
+    """etcd's buckets with their pairs.  Each must be read to its end before the next one."""
+
+    def __init__(self, header: SnapshotHeader, records: Iterable[Record]) -> None:
+        self._header = header
+        self._records = records
+        self._last_revision = FIRST_REVISION
+
+    def __iter__(self) -> Iterator[tuple[bytes, Iterable[Record]]]:
+        missing: dict[bytes, Iterable[Record]] = dict.fromkeys(BUCKETS, ())
+        meta: dict[bytes, bytes] = {}
+        for prefix, records in groupby(self._records, lambda record: record[0][:1]):
+            if prefix == META_PREFIX:
+                meta = dict(records)
+            elif prefix in (LEASE_PREFIX, USER_PREFIX, ROLE_PREFIX, REVISION_PREFIX):
+                name, pairs = self._bucket(prefix, records)
+                del missing[name]
+                yield name, pairs
+        auth = ((AUTH_ENABLED, ENABLED_KEY), (AUTH_REVISION, REVISION_KEY))
+        missing[b"auth"] = [(theirs, meta[ours]) for theirs, ours in auth if ours in meta]
+        missing[b"meta"] = self._marks(meta.get(COMPACTED_KEY))
+        yield from missing.items()
+
+    def _bucket(self, prefix: bytes, records: Iterator[Record]) -> tuple[bytes, Iterable[Record]]:
+        if prefix == REVISION_PREFIX:
+            return b"key", self._revisions(records)
+        if prefix == LEASE_PREFIX:
+            return b"lease", (
+                (key[1:], encode_lease(id_of_key(key), *LEASE_RECORD.unpack(value))) for key, value in records
+            )
+        name = b"authUsers" if prefix == USER_PREFIX else b"authRoles"
+        return name, ((key[1:], value) for key, value in records)
+
+    def _revisions(self, records: Iterator[Record]) -> Iterator[Record]:
+        last = revision_bytes(FIRST_REVISION)
+        for key, value in records:
+            if not is_seal_key(key):
+                last = key[1:9] + b"_" + key[9:]
+                yield last, value
+        self._last_revision = int.from_bytes(last[:8], "big")
+        if self._header.revision > max(self._last_revision, self._header.compact_revision):
+            # etcd stores no current revision.  Its own tool raises it with such a record, too.
+            yield revision_bytes(self._header.revision), b""
+
+    def _marks(self, stored: bytes | None) -> list[Record]:
+        scheduled = self._header.compact_revision
+        # If the marks differ, etcd finishes the compaction.
+        finished = NEVER_COMPACTED if stored is None else int.from_bytes(stored, "big", signed=True)
+        if scheduled > self._last_revision:
+            # Older versions take the current revision from this mark, but not from the scheduled one.  The
+            # compacted records then stay until the next compaction.
+            finished = scheduled
+        marks = ((FINISHED, finished), (SCHEDULED, scheduled))
+        return [(key, revision_bytes(mark)) for key, mark in marks if mark != NEVER_COMPACTED]
