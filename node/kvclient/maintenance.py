@@ -17,9 +17,10 @@ from kvclient.connection import Connections, error_from_rpc
 from kvclient.errors import KvClientError, NotLeaderError, SnapshotDamagedError
 from kvclient.tokens import token_metadata
 
-__all__ = ["DowngradeAction", "MaintenanceCalls", "MovedLeadership", "SnapshotChunk"]
+__all__ = ["DowngradeAction", "MaintenanceCalls", "MovedLeadership", "SnapshotChunk", "SnapshotFormat"]
 
 DowngradeAction = Literal["validate", "enable", "cancel"]
+SnapshotFormat = Literal["kvcluster", "etcd"]
 
 _DOWNGRADES: Final[dict[str, rpc_pb2.DowngradeRequest.DowngradeAction.ValueType]] = {
     "validate": rpc_pb2.DowngradeRequest.VALIDATE,
@@ -27,6 +28,8 @@ _DOWNGRADES: Final[dict[str, rpc_pb2.DowngradeRequest.DowngradeAction.ValueType]
     "cancel": rpc_pb2.DowngradeRequest.CANCEL,
 }
 
+_FORMATS: Final = {name: ("kvcluster-snapshot-format", name) for name in ("kvcluster", "etcd")}
+_OWN_MAGIC: Final = b"kvsnap"
 _DIGEST_BYTES: Final = 32
 
 # A snapshot may take any time in total, but fails if no data arrives for this long.
@@ -123,29 +126,44 @@ class MaintenanceCalls:
         return MovedLeadership(leader_id, response)
 
     async def snapshot(
-        self, endpoint: str | None = None, *, stall_timeout_s: float = _STALL_TIMEOUT_S
+        self,
+        endpoint: str | None = None,
+        *,
+        stall_timeout_s: float = _STALL_TIMEOUT_S,
+        file_format: SnapshotFormat = "kvcluster",
     ) -> AsyncGenerator[SnapshotChunk, None]:
         """Yield a consistent copy of the whole store in chunks.
 
         The checksum comes last, so the copy is only valid if the iteration ends without an error.
+
+        Args:
+            file_format: kvcluster's is faster, etcd's is for ``etcdutl``.  etcd always sends its own.
 
         Raises:
             SnapshotDamagedError: The checksum is wrong, or the stream ended before it.
             KvClientError: The member failed, or sent nothing for ``stall_timeout_s``.
         """
         digest = hashlib.sha256()
+        wanted = one_of("file_format", file_format, _FORMATS)
         async with AsyncExitStack() as stack:
             channel, source = await self._connections.channel(stack, endpoint)
             method = methods.SNAPSHOT
             call: aio.UnaryStreamCall[rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse]
             call = channel.unary_stream(method.path, method.serialize, method.deserialize)(
                 rpc_pb2.SnapshotRequest(),
-                metadata=aio.Metadata(*token_metadata(await self._snapshot_token(endpoint))),
+                metadata=aio.Metadata(wanted, *token_metadata(await self._snapshot_token(endpoint))),
             )
             try:
                 # The last message is the checksum.  Only its position tells it from data, so read one message
                 # ahead.
                 held = await _next_blob(call, source, stall_timeout_s)
+                if file_format == "etcd" and held is not None and held.blob.startswith(_OWN_MAGIC):
+                    raise KvClientError(
+                        "this member is too old to write etcd's format; save a snapshot in kvcluster's"
+                        " format, and use `kvctl snapshot convert`",
+                        code=StatusCode.UNIMPLEMENTED,
+                        endpoint=source,
+                    )
                 while held is not None:
                     following = await _next_blob(call, source, stall_timeout_s)
                     if following is None:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from kvclient.client import Client
+from kvclient.maintenance import SnapshotFormat
 from kvclient.output.printer import SavedFile
 
 __all__ = ["SavedSnapshot", "save_snapshot"]
@@ -33,6 +34,7 @@ async def save_snapshot(
     *,
     endpoint: str | None = None,
     on_progress: Callable[[int, int], None] | None = None,
+    file_format: SnapshotFormat = "kvcluster",
 ) -> SavedFile:
     """Save a snapshot from ``endpoint``, or from any of the client's endpoints, to ``path``.
 
@@ -41,6 +43,7 @@ async def save_snapshot(
 
     Args:
         on_progress: Called with the bytes received and the bytes still expected.
+        file_format: See `MaintenanceCalls.snapshot`.
     Raises:
         KvClientError: The member failed or the checksum is wrong.
         OSError: The file can't be written.
@@ -54,7 +57,7 @@ async def save_snapshot(
     pending = bytearray()
     with open(descriptor, "wb") as file:
         try:
-            async with aclosing(client.maintenance.snapshot(endpoint)) as chunks:
+            async with aclosing(client.maintenance.snapshot(endpoint, file_format=file_format)) as chunks:
                 async for chunk in chunks:
                     whole.update(chunk.data)
                     size_bytes += len(chunk.data)

@@ -96,7 +96,7 @@ async def test_a_backup_ends_if_its_client_stops_reading(
 ) -> None:
     closed = asyncio.Event()
 
-    async def endless() -> AsyncIterator[tuple[bytes, int]]:
+    async def endless(as_etcd: bool) -> AsyncIterator[tuple[bytes, int]]:
         try:
             while True:
                 yield bytes(2**19), 1

@@ -32,7 +32,7 @@ NOT_ASKED: Final = {
     **dict.fromkeys(ENDLESS, "the number of answers depends on timing"),
     "/etcdserverpb.KV/RangeStream": "only 3.7 has it: test_range_stream_like_etcd",
     "/etcdserverpb.Cluster/MemberAdd": "the result depends on how long members are connected",
-    "/etcdserverpb.Maintenance/Snapshot": "the files have different formats",
+    "/etcdserverpb.Maintenance/Snapshot": "the files have different bytes",
 }
 
 #: Invalid UTF-8, and a known field with another type. Up to 3.6, etcd reads them differently.

@@ -49,6 +49,8 @@ __all__ = ["MaintenanceService"]
 #: End a backup if its client takes no chunk for this long.  While a backup is open, the member can't free the
 #: space of compacted values, so a frozen client would fill the quota.
 STALLED_BACKUP_S = 600
+#: The metadata with which a client chooses the format of a snapshot.
+FORMAT_METADATA = "kvcluster-snapshot-format"
 
 log = logging.getLogger(__name__)
 
@@ -159,7 +161,7 @@ class MaintenanceService:
             break
         digest = hashlib.sha256()
         version = str(self._member.applier.cluster_version.version)
-        async with aclosing(self._member.snapshots.stream()) as chunks:
+        async with aclosing(self._member.snapshots.stream(_wants_etcd_format(call))) as chunks:
             async for chunk, remaining_bytes in chunks:
                 self._member.applier.auth.check_root(caller)  # the user may have lost the role meanwhile
                 digest.update(chunk)
@@ -208,6 +210,18 @@ class MaintenanceService:
             AlarmMember(memberID=member_id, alarm=AlarmType.ValueType(alarm))
             for member_id, alarm in self._member.applier.alarms.raised(kind)
         ]
+
+
+def _wants_etcd_format(call: Call) -> bool:
+    """Return whether the client gets etcd's format, which is the default, or ours."""
+    wanted = call.metadata.get(FORMAT_METADATA)
+    if wanted is None:
+        # The tools of 0.1.0 ask for no format, and read only ours.  Their gRPC library is all that tells them
+        # from other clients.
+        return not call.metadata.get("user-agent", "").startswith("grpc-python-asyncio/")
+    if wanted not in ("etcd", "kvcluster"):
+        raise RpcError(StatusCode.INVALID_ARGUMENT, f"{FORMAT_METADATA} must be etcd or kvcluster")
+    return wanted == "etcd"
 
 
 async def _send_part(call: StreamCall, part: SnapshotResponse) -> None:

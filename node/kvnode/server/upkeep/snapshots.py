@@ -15,6 +15,8 @@ from typing import NamedTuple
 from kvnode.apply.applier import Applier
 from kvnode.apply.position import read_snapshot_header
 from kvnode.config.node import NodeConfig
+from kvnode.etcd_files.exporting import export
+from kvnode.etcd_files.pages import newest_meta
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, MemberId, SnapshotMetadata, Term
 from kvnode.server.core.consensus import Consensus
@@ -101,8 +103,8 @@ class Snapshots:
 
     # Sending.
 
-    def open(self, chunk_bytes: int) -> OpenSnapshot:
-        """Open a consistent view of the current state for streaming."""
+    def open(self, chunk_bytes: int, as_etcd: bool = False) -> OpenSnapshot:
+        """Open a consistent view of the current state for streaming.  See ``export`` for etcd's format."""
         applier = self._state.applier
         view = applier.engine.snapshot()
         try:
@@ -124,17 +126,24 @@ class Snapshots:
                 self._open_count -= 1
                 self._delete_replaced()
 
-        return OpenSnapshot(header.metadata, iter(writer), writer.size_bytes, close)
+        chunks = export(header, view.sketch, view.iterate, chunk_bytes) if as_etcd else iter(writer)
+        return OpenSnapshot(header.metadata, chunks, writer.size_bytes, close)
 
-    async def stream(self) -> AsyncGenerator[tuple[bytes, int], None]:
+    async def stream(self, as_etcd: bool = False) -> AsyncGenerator[tuple[bytes, int], None]:
         """Yield the current state for a backup in chunks, each with an estimate of the bytes that follow."""
         if self._open_count >= MAX_OPEN:
             raise TooManyRequestsError
         begun_s = self._loop.time()
-        snapshot = self.open(CLIENT_CHUNK_BYTES)
-        left = snapshot.size_bytes
+        snapshot = self.open(CLIENT_CHUNK_BYTES, as_etcd)
+        left = None if as_etcd else snapshot.size_bytes
         with self._chunks_of(snapshot) as chunks:
             async for chunk in chunks:
+                if not chunk:
+                    continue
+                if left is None:
+                    meta = newest_meta(chunk)
+                    assert meta is not None
+                    left = meta.size_bytes
                 left = max(left - len(chunk), 0)
                 yield chunk, left
         self._stats.snapshot_s.observe(self._loop.time() - begun_s)

@@ -239,7 +239,7 @@ class LocalMember:
 
     # Maintenance.
 
-    async def _snapshot_stream(self) -> AsyncIterator[tuple[bytes, int]]:
+    async def _snapshot_stream(self, as_etcd: bool) -> AsyncIterator[tuple[bytes, int]]:
         blob = bytes(range(256)) * 6
         for start in range(0, len(blob), 512):
             yield blob[start : start + 512], len(blob) - start - 512

@@ -25,7 +25,7 @@ class _Reader(Call):
     """A call whose client takes ``pause_s`` for each part."""
 
     def __init__(self, pause_s: float) -> None:
-        super().__init__(Request(PATH, (b"",)), {})
+        super().__init__(Request(PATH, (b"",)), {"kvcluster-snapshot-format": "kvcluster"})
         self._pause_s = pause_s
 
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
