@@ -4,9 +4,10 @@ This module and `dumps` import `kvnode.storage` and modules that use it only ins
 client, except for its package `backup`, works without the dependencies of a member.
 """
 
+import logging
 import os
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,8 +19,11 @@ if TYPE_CHECKING:
     from kvnode.storage.engine import Engine
     from kvnode.storage.snapshots import SnapshotSource
 
+    from kvclient.maintenance import SnapshotFormat
+
 __all__ = [
     "SnapshotFileError",
+    "convert_snapshot",
     "defragment_directory",
     "hash_of",
     "parse_initial_cluster",
@@ -27,36 +31,94 @@ __all__ = [
     "snapshot_file_status",
 ]
 
+#: Gets what the user should know about a file, such as that it is etcd's bare database.
+Warn = Callable[[str], None]
+
+logger = logging.getLogger(__name__)
+
 
 class SnapshotFileError(Exception):
     """The file or data directory is damaged, not of the expected kind, or can't be written."""
 
 
-def snapshot_file_status(file: Path) -> SnapshotFileStatus:
-    """Read a whole snapshot file, verify its checksums, and return a summary.
+def snapshot_file_status(file: Path, *, warn: Warn = logger.warning) -> SnapshotFileStatus:
+    """Read a whole snapshot file of kvcluster or etcd, check it, and return a summary.
 
     Raises:
         SnapshotFileError: The file is damaged or not a snapshot.
     """
+    from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.snapshots import FORMAT_VERSION, verify
+    from kvnode.storage.snapshots import FORMAT_VERSION
 
     try:
-        summary = verify(file)
+        with open_snapshot(file) as snapshot:
+            if isinstance(snapshot, EtcdSnapshot):
+                for _ in snapshot.records():
+                    pass
+                short_hash, count = snapshot.checksum()
+                size_bytes, version = snapshot.size_bytes, f"etcd {snapshot.version}".strip()
+            else:
+                # etcd's tools print a 32-bit hash; the first 32 bits of the SHA-256 serve the same purpose.
+                short_hash, count = int(snapshot.sha256()[:8], 16), snapshot.summary.record_count
+                size_bytes, version = snapshot.summary.size_bytes, str(FORMAT_VERSION)
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
-    header = summary.header
+    for warning in snapshot.warnings:
+        warn(warning)
+    header = snapshot.header
     return SnapshotFileStatus(
-        # etcd's tools print a 32-bit hash here; the first 32 bits of the SHA-256 serve the same purpose.
-        hash=int(summary.sha256[:8], 16),
+        hash=short_hash,
         revision=header.revision,
         compact_revision=header.compact_revision,
-        total_keys=summary.record_count,
-        size_bytes=summary.size_bytes,
-        version=str(FORMAT_VERSION),
+        total_keys=count,
+        size_bytes=size_bytes,
+        version=version,
         cluster_id=header.cluster_id,
         member_id=header.member_id,
     )
+
+
+def convert_snapshot(
+    source: Path, target: Path, *, file_format: "SnapshotFormat | None" = None, warn: Warn = logger.warning
+) -> "SnapshotFormat":
+    """Write a snapshot in ``file_format``, by default in the other one.  Return the format.
+
+    An existing ``target`` is replaced only at the end.
+
+    Raises:
+        SnapshotFileError: The source is damaged or not a snapshot, or the target can't be written.
+    """
+    from kvnode.etcd_files.converting import convert
+    from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
+    from kvnode.storage.directories import sync_directory
+    from kvnode.storage.errors import StorageError
+
+    try:
+        if target.exists() and (not target.is_file() or target.samefile(source)):
+            raise SnapshotFileError(f"{target}: must be a regular file other than {source}")
+        with (
+            open_snapshot(source, scratch=target.parent) as snapshot,
+            tempfile.TemporaryDirectory(
+                prefix=f"{target.name}.", suffix=".part", dir=target.parent
+            ) as folder,
+        ):
+            file_format = file_format or ("kvcluster" if isinstance(snapshot, EtcdSnapshot) else "etcd")
+            part = Path(folder, "snapshot")
+            part.touch(0o600)
+            with part.open("wb") as file:
+                file.writelines(convert(snapshot, to_etcd=file_format == "etcd"))
+                file.flush()
+                os.fsync(file.fileno())
+            part.replace(target)
+        sync_directory(target.parent)
+    except StorageError as error:
+        raise SnapshotFileError(str(error)) from error
+    except OSError as error:
+        raise SnapshotFileError(f"{target}: can't be written: {error.strerror}") from error
+    for warning in snapshot.warnings:
+        warn(warning)
+    return file_format
 
 
 @contextmanager
@@ -82,8 +144,12 @@ def restore_snapshot(
     bump_revision: int = 0,
     is_marked_compacted: bool = False,
     wal_dir: Path | None = None,
+    checks_hash: bool = True,
+    warn: Warn = logger.warning,
 ) -> RestoredSnapshot:
     """Create the data directory of member ``name`` in a new cluster, with the data of a snapshot.
+
+    The snapshot may be etcd's.  With ``checks_hash=False``, the SHA-256 at its end may be wrong.
 
     Raises:
         ValueError: The arguments contradict each other.
@@ -115,9 +181,12 @@ def restore_snapshot(
             bump_revision=bump_revision,
             mark_compacted=is_marked_compacted,
             wal_dir=wal_dir,
+            checks_hash=checks_hash,
         )
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
+    for warning in result.warnings:
+        warn(warning)
     return RestoredSnapshot(
         data_dir=data_dir,
         name=name,
@@ -136,21 +205,23 @@ def hash_of(path: Path, *, revision: int = 0, scratch: Path | None = None) -> Fi
     Raises:
         SnapshotFileError: ``path`` is damaged, lacks the revision, or is not a snapshot or data directory.
     """
+    from kvnode.etcd_files.opening import open_snapshot
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
     from kvnode.storage.inspection import inspect
-    from kvnode.storage.snapshots import load, verify
 
     engines = DiskEngines()
     try:
         if path.is_dir():
             with inspect(path, engines, scratch=scratch) as inspection, inspection.state() as state:
                 return _hash_of_state(state, revision)
-        verify(path)  # first, because this needs little memory whatever the file says
-        with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as directory:
+        with (
+            open_snapshot(path, scratch=scratch) as snapshot,
+            tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as directory,
+        ):
             state = engines.state(Path(directory) / "state", create=True)
             try:
-                load(path, state)
+                snapshot.load(state)
                 return _hash_of_state(state, revision)
             finally:
                 state.close()

@@ -233,7 +233,7 @@ def test_other_files_are_refused(tmp_path: Path, data: bytes) -> None:
 def test_the_error_for_an_etcd_snapshot_says_how_to_migrate(tmp_path: Path) -> None:
     file = tmp_path / "snapshot"
     file.write_bytes(bytes.fromhex("0000000000000000 0400000000000000 edda0ced 02000000") + bytes(4096))
-    with pytest.raises(SnapshotError, match=r"etcd.*make-mirror"):
+    with pytest.raises(SnapshotError, match=r"etcd.*convert"):
         verify(file)
 
 

@@ -1,4 +1,4 @@
-"""snapshot save, status, restore."""
+"""snapshot save, status, restore, convert."""
 
 import asyncio
 import sys
@@ -13,20 +13,31 @@ from kvclient.cli.app import LazyGroup
 from kvclient.cli.session import CommandFailedError, describe, session
 from kvclient.client import Client
 from kvclient.errors import KvClientError
+from kvclient.maintenance import SnapshotFormat
 from kvclient.output.printer import SavedFile
+from kvclient.output.stdout import write_line
 from kvclient.snapshot_file import save_snapshot
 
 __all__ = ["progress", "restore", "snapshot"]
 
 _EXIT_INTERRUPTED: Final = 5
 _TOO_SLOW: Final = "the snapshot was not complete within --command-timeout"
+_FORMATS: Final = click.Choice(["kvcluster", "etcd"])
 
-snapshot = LazyGroup("snapshot", help="Save, check and restore snapshots.")
+snapshot = LazyGroup("snapshot", help="Save, check, restore and convert snapshots.")
 
 
 @snapshot.command("save")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-def save(file: Path) -> None:
+@click.option(
+    "--format",
+    "file_format",
+    type=_FORMATS,
+    default="kvcluster",
+    show_default=True,
+    help="etcd's format is slower, but etcdutl reads it. An etcd server always sends its own.",
+)
+def save(file: Path, file_format: SnapshotFormat) -> None:
     """Save a snapshot of a member to FILE.
 
     FILE is created only when the snapshot is complete and its checksum matches.
@@ -35,27 +46,32 @@ def save(file: Path) -> None:
         raise CommandFailedError(f"the directory {file.parent} does not exist", exit_code=_EXIT_INTERRUPTED)
     try:
         with progress(str(file)) as report:
-            saved = session().run(lambda client: _save(client, file, report))
+            saved = session().run(lambda client: _save(client, file, file_format, report))
     except (KvClientError, OSError) as error:
         text = describe(error) if isinstance(error, KvClientError) else str(error) or _TOO_SLOW
         raise CommandFailedError(text, exit_code=_EXIT_INTERRUPTED) from None
     session().printer().snapshot_saved(saved)
 
 
-async def _save(client: Client, file: Path, report: Callable[[int, int], None] | None) -> SavedFile:
+async def _save(
+    client: Client, file: Path, file_format: SnapshotFormat, report: Callable[[int, int], None] | None
+) -> SavedFile:
     """Save a snapshot, without a timeout unless the user has set one."""
     async with asyncio.timeout(session().command_timeout_s):
-        return await save_snapshot(client, file, on_progress=report)
+        return await save_snapshot(client, file, on_progress=report, file_format=file_format)
 
 
 @snapshot.command("status")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 def status(file: Path) -> None:
-    """Check the snapshot FILE for damage, and print a summary."""
+    """Check the snapshot FILE for damage, and print a summary.
+
+    FILE may be kvcluster's or etcd's.  The total counts all records, also those of old revisions.
+    """
     from kvclient.offline import SnapshotFileError, snapshot_file_status
 
     try:
-        found = snapshot_file_status(file)
+        found = snapshot_file_status(file, warn=_warn)
     except SnapshotFileError as error:
         raise CommandFailedError(str(error)) from None
     session().printer(for_people="table").snapshot_status(found)
@@ -92,8 +108,8 @@ def status(file: Path) -> None:
     "--bump-revision", type=click.IntRange(min=0), default=0, help="Increase the revision by this number."
 )
 @click.option("--mark-compacted", is_flag=True, help="Mark all revisions up to the new one as compacted.")
-# Options of etcdutl.  Every snapshot has checksums of its own, with or without the hash that etcdctl appends.
-@click.option("--skip-hash-check", is_flag=True, hidden=True, expose_value=False)
+@click.option("--skip-hash-check", is_flag=True, help="Take a snapshot of etcd whose SHA-256 is wrong.")
+# An option of etcdutl.
 @click.option("--initial-memory-map-size", hidden=True, expose_value=False)
 def restore(
     file: Path,
@@ -105,8 +121,11 @@ def restore(
     initial_cluster_token: str,
     bump_revision: int,
     mark_compacted: bool,
+    skip_hash_check: bool,
 ) -> None:
     """Create a data directory for a member of a new cluster from the snapshot FILE.
+
+    FILE may be a snapshot of kvcluster or of etcd 3.4 to 3.7, or etcd's member/snap/db.
 
     Run this once for each member, with the same FILE and --initial-cluster.  Then start the members
     with the same settings.
@@ -132,12 +151,41 @@ def restore(
             initial_cluster_token=initial_cluster_token,
             bump_revision=bump_revision,
             is_marked_compacted=mark_compacted,
+            checks_hash=not skip_hash_check,
+            warn=_warn,
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     except SnapshotFileError as error:
         raise CommandFailedError(str(error)) from None
     session().printer().snapshot_restored(restored)
+
+
+@snapshot.command("convert")
+@click.argument("source", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("target", type=click.Path(dir_okay=False, path_type=Path))
+@click.option(
+    "--format",
+    "file_format",
+    type=_FORMATS,
+    help="Format of TARGET. Default: the one that SOURCE doesn't have.",
+)
+def convert(source: Path, target: Path, file_format: SnapshotFormat | None) -> None:
+    """Convert the snapshot SOURCE from kvcluster's format to etcd's, or back.
+
+    Revisions, leases, users and roles stay the same.  TARGET is created only when it is complete.
+    """
+    from kvclient.offline import SnapshotFileError, convert_snapshot
+
+    try:
+        written = convert_snapshot(source, target, file_format=file_format, warn=_warn)
+    except SnapshotFileError as error:
+        raise CommandFailedError(str(error)) from None
+    write_line(f"Snapshot saved at {target} in {written}'s format")
+
+
+def _warn(text: str) -> None:
+    print(f"Warning: {text}", file=sys.stderr)
 
 
 @contextmanager

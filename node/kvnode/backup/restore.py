@@ -17,13 +17,14 @@ from typing import Final
 
 from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
+from kvnode.etcd_files.opening import open_snapshot
 from kvnode.mvcc.store import COMPACT_KEY
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
 from kvnode.raft.types import MemberId
 from kvnode.storage.data_dir import DataDirectory, EngineFactory, Identity
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.engine import Engine, WriteBatch
-from kvnode.storage.errors import SnapshotError, StorageError
+from kvnode.storage.errors import StorageError
 from kvnode.storage.keyspace import (
     ALARM_PREFIX,
     MEMBER_PREFIX,
@@ -31,7 +32,7 @@ from kvnode.storage.keyspace import (
     prefix_end,
 )
 from kvnode.storage.seal import FIRST_REVISION, seal_record
-from kvnode.storage.snapshots import SnapshotSource, load, verify
+from kvnode.storage.snapshots import SnapshotSource
 from kvnode.storage.wal import segment_files
 
 __all__ = ["RestoreResult", "RestoreTargetError", "restore"]
@@ -55,6 +56,8 @@ class RestoreResult:
     #: The current revision of the restored store.
     revision: int
     compact_revision: int
+    #: What the user should know about the snapshot.
+    warnings: tuple[str, ...] = ()
 
 
 def restore(
@@ -68,11 +71,13 @@ def restore(
     bump_revision: int = 0,
     mark_compacted: bool = False,
     wal_dir: Path | None = None,
+    checks_hash: bool = True,
 ) -> RestoreResult:
     """Create the data directory of member ``name`` of a new cluster.
 
     Args:
-        snapshot: The file, or another source.  It is read twice: its checksum is part of the new IDs.
+        snapshot: The file, or another source, in our format or etcd's.  It is read twice: its checksum is
+            part of the new IDs.  Of another source in etcd's format, ``data_dir``'s disk holds a copy.
         data_dir: Must be empty or not exist.  After a failure, it is as it was before.
         engines: Creates the databases (``engines.DiskEngines()``).
         name: The member that will use the directory; one of ``initial_cluster``.
@@ -83,6 +88,7 @@ def restore(
         mark_compacted: Mark every revision before the restored one as compacted, so that watchers of the lost
             cluster start again.
         wal_dir: Where to create the log, if not in ``data_dir``.  Must not have a log.
+        checks_hash: Refuse a snapshot of etcd if the SHA-256 at its end is wrong.
 
     Raises:
         ValueError: The arguments contradict each other; the message names the wrong one.
@@ -99,42 +105,44 @@ def restore(
         raise ValueError(f"bump_revision must be 0 or more, got {bump_revision}")
     target = Path(data_dir)
     _refuse_used(target, wal_dir)
-    summary = verify(snapshot)
-    member_ids = {
-        member: _id("restored member", summary.sha256, initial_cluster_token, *sorted(peer_urls))
-        for member, peer_urls in initial_cluster.items()
-    }
-    cluster_id = _id(
-        "restored cluster", summary.sha256, initial_cluster_token, *map(str, sorted(member_ids.values()))
-    )
-    revision = max(summary.header.revision, FIRST_REVISION) + bump_revision
-    if revision > _MAX_REVISION:
-        raise ValueError(f"the revision would be {revision}, but must be at most {_MAX_REVISION}")
-    compact_revision = revision if mark_compacted else summary.header.compact_revision
+    scratch = next(path for path in (target, *target.absolute().parents) if path.is_dir())
+    with open_snapshot(snapshot, scratch=scratch, checks_hash=checks_hash) as opened:
+        sha256 = opened.sha256()
+        member_ids = {
+            member: _id("restored member", sha256, initial_cluster_token, *sorted(peer_urls))
+            for member, peer_urls in initial_cluster.items()
+        }
+        cluster_id = _id(
+            "restored cluster", sha256, initial_cluster_token, *map(str, sorted(member_ids.values()))
+        )
+        revision = max(opened.header.revision, FIRST_REVISION) + bump_revision
+        if revision > _MAX_REVISION:
+            raise ValueError(f"the revision would be {revision}, but must be at most {_MAX_REVISION}")
+        compact_revision = revision if mark_compacted else opened.header.compact_revision
 
-    def fill(engine: Engine) -> None:
-        if load(snapshot, engine).sha256 != summary.sha256:
-            raise SnapshotError(str(snapshot), "it changed while it was read")
-        batch = engine.batch()
-        _replace_membership(engine, batch, cluster_id, member_ids, initial_cluster)
-        batch.put(*seal_record(revision, GENESIS_INDEX, GENESIS_TERM, revision, 0))
-        if mark_compacted:
-            batch.put(COMPACT_KEY, compact_revision.to_bytes(8, "big", signed=True))
-        engine.write(batch)
+        def fill(engine: Engine) -> None:
+            opened.load(engine)
+            batch = engine.batch()
+            _replace_membership(engine, batch, cluster_id, member_ids, initial_cluster)
+            batch.put(*seal_record(revision, GENESIS_INDEX, GENESIS_TERM, revision, 0))
+            if mark_compacted:
+                batch.put(COMPACT_KEY, compact_revision.to_bytes(8, "big", signed=True))
+            engine.write(batch)
 
-    _make(
-        target,
-        wal_dir,
-        engines,
-        Identity(cluster_id=cluster_id, member_id=member_ids[name]),
-        [MemberId(member_id) for member_id in member_ids.values()],
-        fill,
-    )
+        _make(
+            target,
+            wal_dir,
+            engines,
+            Identity(cluster_id=cluster_id, member_id=member_ids[name]),
+            [MemberId(member_id) for member_id in member_ids.values()],
+            fill,
+        )
     return RestoreResult(
         cluster_id=cluster_id,
         member_id=member_ids[name],
         revision=revision,
         compact_revision=compact_revision,
+        warnings=tuple(opened.warnings),
     )
 
 

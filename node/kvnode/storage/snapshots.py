@@ -1,4 +1,4 @@
-"""The stream format of snapshots: for a follower that is behind, ``Maintenance.Snapshot`` and backup files.
+"""The stream format of snapshots: for a follower that is behind, and for the backups of our own tools.
 
 Layout, numbers big-endian::
 
@@ -34,6 +34,7 @@ from kvnode.storage.errors import SnapshotError
 
 __all__ = [
     "FORMAT_VERSION",
+    "MAGIC",
     "SnapshotHeader",
     "SnapshotInstaller",
     "SnapshotReader",
@@ -258,10 +259,7 @@ class SnapshotReader:
         if not self._has_magic:
             if bytes(buffer[: len(MAGIC)]) != MAGIC[: len(buffer)]:
                 if buffer[16:20] == _BBOLT_MAGIC:
-                    raise self._error(
-                        "this is a snapshot of etcd, which can't be restored here; copy the keys from a"
-                        " running etcd with `kvctl make-mirror`"
-                    )
+                    raise self._error("this snapshot has etcd's format; see `kvctl snapshot convert`")
                 raise self._error("this is not a kvcluster snapshot")
             if len(buffer) < len(MAGIC):
                 return records
