@@ -385,8 +385,8 @@ class DataDirectory:
         if is_directory(self.path / "member" / "snap") or any(self.path.glob("member/wal/*.wal")):
             raise DataDirectoryForeignError(
                 str(self.path),
-                "holds the data of an etcd member, which kvnode can't read; start with an empty"
-                " directory, and copy the keys from the running etcd with `kvctl make-mirror`",
+                "holds the data of an etcd member, which kvnode can't use as it is; save a snapshot of etcd,"
+                " and make a new directory from it with `kvctl snapshot restore`",
             )
 
     def _check_pair(self, identity: Identity, log: LogStore, log_engine: LogEngine) -> LogOwner:
