@@ -28,7 +28,9 @@ except ImportError:  # there is no wheel for this platform
 __all__ = ["CORPUS", "fuzz", "instrumented", "read_corpus"]
 
 #: Packages that read untrusted bytes. Instrumenting all packages would take some seconds more.
-READERS = [f"kvnode.{name}" for name in ("cli", "config", "mvcc", "rpc", "storage", "transport")]
+READERS = [
+    f"kvnode.{name}" for name in ("cli", "config", "etcd_files", "mvcc", "rpc", "storage", "transport")
+]
 
 #: Exit status after an input that broke a rule.
 FOUND_STATUS = 77

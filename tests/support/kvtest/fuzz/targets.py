@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvtest.fuzz import clients, files, formats, peers
+from kvtest.fuzz import clients, etcd_files, files, formats, peers
 from kvtest.fuzz.formats import Format
 
 __all__ = ["TARGETS", "Target"]
@@ -36,6 +36,8 @@ TARGETS = {
         Target("state-records", files.check_state_records, formats.RECORDS, 4000, 2000),
         Target("snapshot", files.check_snapshot, formats.SNAPSHOT, 4000, 1500),
         Target("snapshot-damage", files.check_snapshot_damage, formats.EDITS, 100, 3000),
+        Target("etcd-pages", etcd_files.check_pages, formats.HEADER_BLOCKS, 4000, 1500),
+        Target("etcd-records", etcd_files.check_records, formats.RECORDS, 4000, 1000),
         Target("config", files.check_config, formats.CONFIG, 4000, 800),
     )
 }
