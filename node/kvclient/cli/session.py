@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from kvclient.errors import KvClientError
     from kvclient.output.printer import Printer
     from kvclient.tls import TlsConfig
+    from kvclient.tokens import Credentials
 
 __all__ = [
     "CommandFailedError",
@@ -155,6 +156,10 @@ class Session:
         """
         files = replace(self._access(), ca_file=ca_file, cert_file=cert_file, key_file=key_file)
         return replace(files, wants_tls=is_wanted).tls()
+
+    def credentials(self) -> "Credentials | None":
+        """Return the user and password that clients log in with."""
+        return self._access().credentials()
 
     def connecting(self) -> "ConnectionOptions":
         """Return the connection options."""
