@@ -1,19 +1,22 @@
 """The containers of the snapshot agent: storage location, credentials and certificates."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from kvoperator.manifests.metadata import Manifest
-from kvoperator.manifests.security import container_security
+from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
 from kvoperator.model.places import S3Bucket, S3Object, VolumeFile
-from kvoperator.model.spec import TlsSpec
+from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.spec import ClusterSpec, TlsSpec
 
 __all__ = [
     "CLIENT_TLS_MOUNT",
     "AgentStorage",
     "agent_container",
+    "agent_pod",
+    "agent_resources",
     "client_tls_volume",
     "secret_env",
     "storage_of",
@@ -28,6 +31,10 @@ _CREDENTIALS: Final = {
     "az": ("AZURE_STORAGE_ACCOUNT_KEY",),
 }
 CLIENT_TLS_MOUNT: Final = "/etc/kvcluster/operator-tls"
+_NEEDED: Final = {"cpu": "100m", "memory": "128Mi"}
+"""What the agent asks a node for, if members ask for more."""
+_ENOUGH: Final = {"cpu": "1", "memory": "1Gi"}
+"""The agent's limits, if members have higher ones. A quota may have no room for another member."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,3 +153,41 @@ def agent_container(
     if resources:
         container["resources"] = resources
     return container
+
+
+def agent_pod(
+    cluster: ClusterSpec, container: Manifest, volumes: Sequence[Manifest], service_account: str | None
+) -> Manifest:
+    """The PodSpec of an agent. It may run on the same nodes as the members."""
+    pod: Manifest = {
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "securityContext": pod_security(cluster.pod),
+        "containers": [container],
+        "volumes": [{"name": "tmp", "emptyDir": {}}, *volumes],
+    }
+    if service_account:
+        pod["serviceAccountName"] = service_account
+    if cluster.image.pull_secrets:
+        pod["imagePullSecrets"] = [{"name": secret} for secret in cluster.image.pull_secrets]
+    if cluster.pod.tolerations:
+        pod["tolerations"] = list(cluster.pod.tolerations)
+    if cluster.pod.node_selector:
+        pod["nodeSelector"] = dict(cluster.pod.node_selector)
+    return pod
+
+
+def agent_resources(members: Mapping[str, Mapping[str, str]], bounded: Collection[str]) -> Manifest:
+    """Requests and limits for the same resources as those of members, because a quota may demand them.
+
+    Where a LimitRange might refuse less, the agent takes what members have: it has admitted those.
+    """
+    limits = members.get("limits", {})
+    requests = _at_most(_NEEDED, {**limits, **members.get("requests", {})}, bounded)
+    limits = _at_most(_ENOUGH, limits, bounded)
+    return {key: dict(value) for key, value in (("requests", requests), ("limits", limits)) if value}
+
+
+def _at_most(most: Mapping[str, str], resources: Mapping[str, str], bounded: Collection[str]) -> Manifest:
+    most = {name: value for name, value in most.items() if name not in bounded}
+    return {name: min(value, most.get(name, value), key=parse_quantity) for name, value in resources.items()}

@@ -111,6 +111,8 @@ class ObservedPod:
     """The pod has init containers that are not the operator's."""
     holds_backup: bool = False
     """The pod mounts the volume from which its member was restored."""
+    failed_restore: Mapping[str, object] | None = None
+    """The init container that restores, if its last attempt has failed."""
     role: str | None = None
     is_selected: bool = True
     """The pod has the labels by which the StatefulSet and the Services select it."""

@@ -1,18 +1,22 @@
 """Where a snapshot's file is: on a volume or in a bucket. And the restore that reads one."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Final
 
 from kvoperator.model.reading import Reader, SpecError
 
 __all__ = [
     "SCHEMES",
+    "ArchiveSource",
     "RestoreSpec",
     "S3Bucket",
     "S3Object",
     "VolumeFile",
+    "below",
     "key_secret_of",
     "kind_of",
+    "read_folder",
     "read_restore",
     "read_s3_bucket",
 ]
@@ -52,11 +56,26 @@ class VolumeFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveSource:
+    """A point in the backups of a cluster. Without a time or a revision, it is the latest one."""
+
+    target: S3Object | VolumeFile
+    folder: str | None = None
+    time: str | None = None
+    revision: int | None = None
+
+    def place(self, namespace: str, cluster: str) -> S3Object | VolumeFile:
+        """By default, a cluster continues from the backups of the one that had its name."""
+        return below(self.target, self.folder or f"{namespace}/{cluster}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreSpec:
-    """Exactly one of ``snapshot_name`` and ``source`` is set."""
+    """Exactly one of ``snapshot_name``, ``source`` and ``archive`` is set."""
 
     snapshot_name: str | None = None
     source: S3Object | VolumeFile | None = None
+    archive: ArchiveSource | None = None
     sha256: str | None = None
     bump_revision: int = 0
     service_account: str | None = None
@@ -87,23 +106,70 @@ def read_s3_bucket(reader: Reader, kind: str = "s3") -> S3Bucket:
     )
 
 
+def below(place: S3Object | VolumeFile, path: str) -> S3Object | VolumeFile:
+    """The place at a path in the folder ``place``."""
+    top = place.key if isinstance(place, S3Object) else place.path
+    path = "/".join(part for part in f"{top}/{path}".split("/") if part not in ("", "."))
+    return replace(place, key=path) if isinstance(place, S3Object) else replace(place, path=path)
+
+
+def read_folder(target: Reader) -> S3Object | VolumeFile:
+    """The folder that a target names with ``prefix`` or ``path``."""
+    kind, key_secret = kind_of(target), key_secret_of(target)
+    place = target.section(kind)
+    if kind == "pvc":
+        claim = place.required_text("claimName")
+        return VolumeFile(claim_name=claim, path=_path(place, "path"), key_secret=key_secret)
+    return S3Object(bucket=read_s3_bucket(place, kind), key=_path(place, "prefix"), key_secret=key_secret)
+
+
+def _path(reader: Reader, name: str) -> str:
+    path = reader.text(name) or ""
+    if ".." in path.split("/"):
+        raise SpecError(reader.path(name), path, "a path without '..'")
+    return path
+
+
 def read_restore(bootstrap: Reader) -> RestoreSpec | None:
     if not bootstrap.has("restore"):
         return None
     reader = bootstrap.section("restore")
-    if reader.has("snapshotRef") == reader.has("source"):
-        raise SpecError("spec.bootstrap.restore", None, "set to exactly one of snapshotRef and source")
+    if sum(map(reader.has, ("snapshotRef", "source", "archive"))) != 1:
+        raise SpecError(reader.path(""), None, "set to exactly one of snapshotRef and source, or to archive")
     bump = reader.integer("bumpRevision", 0)
     if bump < 0:
         raise SpecError(reader.path("bumpRevision"), bump, "at least 0")
-    has_source, source = reader.has("source"), reader.section("source")
+    source, reference = reader.section("source"), reader.section("snapshotRef")
     return RestoreSpec(
-        snapshot_name=None if has_source else reader.section("snapshotRef").required_text("name"),
-        source=_read_file(source) if has_source else None,
+        snapshot_name=reference.required_text("name") if reader.has("snapshotRef") else None,
+        source=_read_file(source) if reader.has("source") else None,
+        archive=_read_archive(reader),
         sha256=source.text("sha256"),
         bump_revision=bump,
         service_account=reader.text("serviceAccountName"),
     )
+
+
+def _read_archive(restore: Reader) -> ArchiveSource | None:
+    time, revision = restore.text("time"), restore.optional_integer("revision")
+    if not restore.has("archive"):
+        if time is not None or revision is not None:
+            raise SpecError(restore.path("archive"), None, "set if time or revision is")
+        return None
+    if revision is not None and (time is not None or revision < 1):
+        raise SpecError(restore.path("revision"), revision, "at least 1, and not set together with time")
+    if time is not None and not _is_time(time):
+        raise SpecError(restore.path("time"), time, "a time with a zone, such as 2026-05-04T14:02:00Z")
+    archive = restore.section("archive")
+    folder = _path(archive, "folder") or None
+    return ArchiveSource(target=read_folder(archive), folder=folder, time=time, revision=revision)
+
+
+def _is_time(text: str) -> bool:
+    try:
+        return datetime.fromisoformat(text).tzinfo is not None
+    except ValueError:
+        return False
 
 
 def _read_file(source: Reader) -> S3Object | VolumeFile:

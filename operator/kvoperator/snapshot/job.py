@@ -1,28 +1,22 @@
 """The Job that takes one snapshot."""
 
-from collections.abc import Collection, Mapping
-from typing import Final
+from collections.abc import Collection
 
 from kvoperator.manifests.agent import (
     CLIENT_TLS_MOUNT,
     agent_container,
+    agent_pod,
+    agent_resources,
     client_tls_volume,
     secret_env,
     storage_of,
 )
 from kvoperator.manifests.metadata import Manifest, owner_reference
-from kvoperator.manifests.security import pod_security
 from kvoperator.model import names
-from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.snapshot import SnapshotSpec
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["snapshot_job"]
-
-_NEEDED: Final = {"cpu": "100m", "memory": "128Mi"}
-"""What the agent asks a node for, if members ask for more."""
-_ENOUGH: Final = {"cpu": "1", "memory": "1Gi"}
-"""The agent's limits, if members have higher ones. A quota may have no room for another member."""
 
 
 def snapshot_job(
@@ -51,7 +45,7 @@ def snapshot_job(
     ]
     if snapshot.is_compressed:
         args.append("--compress")
-    mounts, volumes = list(storage.mounts), [{"name": "tmp", "emptyDir": {}}, *storage.volumes]
+    mounts, volumes = list(storage.mounts), list(storage.volumes)
     if cluster.tls is not None:
         args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
         mounts.append({"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True})
@@ -68,36 +62,20 @@ def snapshot_job(
         "app.kubernetes.io/managed-by": names.FIELD_MANAGER,
         names.LABEL_SNAPSHOT: name,
     }
-    pod: Manifest = {
-        "restartPolicy": "Never",
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "securityContext": pod_security(cluster.pod),
-        "containers": [
-            agent_container(
-                name="snapshot",
-                image=image,
-                command="snapshot",
-                args=args,
-                env=env,
-                mounts=mounts,
-                pull_policy=cluster.image.pull_policy,
-                resources=dict(snapshot.resources) or _resources(cluster.resources, bounded),
-            )
-        ],
-        "volumes": volumes,
-    }
+    container = agent_container(
+        name="snapshot",
+        image=image,
+        command="snapshot",
+        args=args,
+        env=env,
+        mounts=mounts,
+        pull_policy=cluster.image.pull_policy,
+        resources=dict(snapshot.resources) or agent_resources(cluster.resources, bounded),
+    )
+    pod = {"restartPolicy": "Never", **agent_pod(cluster, container, volumes, snapshot.service_account)}
     metadata: Manifest = {"labels": {**snapshot.pod.labels, **labels} if snapshot.pod.labels else labels}
     if snapshot.pod.annotations:
         metadata["annotations"] = dict(snapshot.pod.annotations)
-    if snapshot.service_account:
-        pod["serviceAccountName"] = snapshot.service_account
-    if cluster.image.pull_secrets:
-        pod["imagePullSecrets"] = [{"name": secret} for secret in cluster.image.pull_secrets]
-    if cluster.pod.tolerations:
-        pod["tolerations"] = list(cluster.pod.tolerations)
-    if cluster.pod.node_selector:
-        pod["nodeSelector"] = dict(cluster.pod.node_selector)
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -114,19 +92,3 @@ def snapshot_job(
             "template": {"metadata": metadata, "spec": pod},
         },
     }
-
-
-def _resources(members: Mapping[str, Mapping[str, str]], bounded: Collection[str]) -> Manifest:
-    """Requests and limits for the same resources as those of members, because a quota may demand them.
-
-    Where a LimitRange might refuse less, the agent takes what members have: it has admitted those.
-    """
-    limits = members.get("limits", {})
-    requests = _at_most(_NEEDED, {**limits, **members.get("requests", {})}, bounded)
-    limits = _at_most(_ENOUGH, limits, bounded)
-    return {key: dict(value) for key, value in (("requests", requests), ("limits", limits)) if value}
-
-
-def _at_most(most: Mapping[str, str], resources: Mapping[str, str], bounded: Collection[str]) -> Manifest:
-    most = {name: value for name, value in most.items() if name not in bounded}
-    return {name: min(value, most.get(name, value), key=parse_quantity) for name, value in resources.items()}

@@ -1,0 +1,122 @@
+"""`spec.backup` of a KVCluster, and the names of what carries it out."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvclient.backup.schedule import Schedule
+
+from kvoperator.model.names import GROUP
+from kvoperator.model.places import S3Object, VolumeFile, read_folder
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = [
+    "ANNOTATION_BACKUP_NOW",
+    "ANNOTATION_LAST_PROOF",
+    "ARCHIVER_CONTAINER",
+    "ARCHIVER_PORT",
+    "BACKUP_CONDITION",
+    "LABEL_BACKUP_OF",
+    "LAST_PROOF",
+    "MORE_AUTHORITIES",
+    "BackupSpec",
+    "archiver_name",
+    "read_backup",
+]
+
+ANNOTATION_BACKUP_NOW: Final = f"{GROUP}/backup-now"
+"""On a KVCluster: each new value asks for a snapshot. The operator passes it on to the archiver's pod."""
+ANNOTATION_LAST_PROOF: Final = f"{GROUP}/last-proof"
+"""On the archiver's pod: when its predecessor made the last proof."""
+LABEL_BACKUP_OF: Final = f"{GROUP}/backup-of"
+"""The archiver's pod lacks the members' label, which users' affinities and policies select."""
+ARCHIVER_CONTAINER: Final = "archiver"
+ARCHIVER_PORT: Final = 2382
+BACKUP_CONDITION: Final = "BackupReady"
+LAST_PROOF: Final = "KVOPERATOR_LAST_PROOF"
+MORE_AUTHORITIES: Final = "KVOPERATOR_AUTHORITIES"
+"""Environment variables of the archiver. The second is set while the members move to other certificates."""
+
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupSpec:
+    target: S3Object | VolumeFile
+    """The folder below which each cluster has its own."""
+    schedule: str
+    time_zone: str = "UTC"
+    is_continuous: bool = False
+    keep_count: int | None = None
+    keep_days: int | None = None
+    proves: bool = True
+    proof_schedule: str | None = None
+    """None means after each snapshot."""
+    proof_storage_class: str | None = None
+    service_account: str | None = None
+    labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    resources: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+
+
+def archiver_name(cluster: str) -> str:
+    """The name of the archiver's StatefulSet and NetworkPolicy."""
+    return f"{cluster}-archiver"
+
+
+def read_backup(
+    reader: Reader,
+    labels: Mapping[str, str],
+    annotations: Mapping[str, str],
+    resources: Mapping[str, Mapping[str, str]],
+) -> BackupSpec:
+    """Read ``spec.backup``. The caller has read the fields that members have too."""
+    retention, proof = reader.section("retention"), reader.section("proof")
+    zone = reader.text("timeZone") or "UTC"
+    try:
+        Schedule("* * * * *", zone)
+    except ValueError:
+        raise SpecError(reader.path("timeZone"), zone, "a time zone such as Europe/Berlin") from None
+    return BackupSpec(
+        target=read_folder(reader.section("target")),
+        schedule=_schedule(reader) or _NICKNAMES["@daily"],
+        time_zone=zone,
+        is_continuous=reader.boolean("continuous", False),
+        keep_count=_positive(retention, "count"),
+        keep_days=_positive(retention, "days"),
+        proves=proof.boolean("enabled", True),
+        proof_schedule=_schedule(proof),
+        proof_storage_class=proof.text("storageClassName"),
+        service_account=reader.section("podTemplate").section("spec").text("serviceAccountName"),
+        labels=labels,
+        annotations=annotations,
+        resources=resources,
+    )
+
+
+def _schedule(reader: Reader) -> str | None:
+    if (text := reader.text("schedule")) is None:
+        return None
+    expression = _NICKNAMES.get(text, text)
+    error = SpecError(reader.path("schedule"), text, "five cron fields that match a day, such as '0 3 * * *'")
+    # The library would take a sixth field for seconds.
+    if len(expression.split()) != 5:
+        raise error
+    try:
+        Schedule(expression)
+    except ValueError:
+        raise error from None
+    return expression
+
+
+def _positive(reader: Reader, name: str) -> int | None:
+    found = reader.optional_integer(name)
+    if found is not None and found < 1:
+        raise SpecError(reader.path(name), found, "at least 1")
+    return found

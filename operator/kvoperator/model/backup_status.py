@@ -1,0 +1,32 @@
+"""What the archiver tells the operator. Times are in milliseconds since 1970, and 0 means never."""
+
+from dataclasses import dataclass, field
+
+__all__ = ["PROOF_JOB", "ArchiverReport"]
+
+PROOF_JOB = "proof"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiverReport:
+    """The archiver serves these fields as a JSON object."""
+
+    location: str = ""
+    """The archive's folder. It is empty, and so is all but ``errors``, until the archive has been listed."""
+    snapshots: int = 0
+    snapshot_ms: int = 0
+    snapshot_revision: int = 0
+    earliest_ms: int = 0
+    earliest_revision: int = 0
+    latest_ms: int = 0
+    latest_revision: int = 0
+    gaps: list[list[int]] = field(default_factory=list)
+    """Start and end of each time in the window that can't be restored, although changes are archived."""
+    due_ms: int = 0
+    proven_ms: int = 0
+    lag_ms: int = 0
+    """The age of the oldest change that the archive may lack, if changes are archived."""
+    request: str = ""
+    """The last request for a snapshot that was fulfilled."""
+    errors: dict[str, str] = field(default_factory=dict)
+    """The error of each job that keeps failing."""
