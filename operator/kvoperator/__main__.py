@@ -23,7 +23,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     run.set_defaults(run=lambda _args: _run())
     from kvoperator.agent.main import add_commands
 
-    add_commands(commands.add_parser("agent", help="take or restore one snapshot"))
+    add_commands(commands.add_parser("agent", help="take snapshots, keep backups, or restore"))
     args = parser.parse_args(argv)
     # Make files private: snapshots and the data directories made from them contain all stored data.
     os.umask(0o077)

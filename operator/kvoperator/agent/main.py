@@ -3,41 +3,74 @@
 import argparse
 import asyncio
 import json
+import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from kvclient.stores import Key, StoreError, StoreOptions
+from kvclient.tokens import Credentials
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import former_place_of, place_of
 from kvoperator.extra import missing_extra
+from kvoperator.model.backup import ARCHIVER_PORT, LAST_PROOF, MORE_AUTHORITIES
 from kvoperator.model.names import AUTH_PASSWORD, AUTH_USER, BACKUP_KEY, INITIAL_STATE
+from kvoperator.model.status import from_timestamp
 
 __all__ = ["add_commands"]
 
-_MAX_TEXT = 1024
-"""Maximum length of an error's text. The kubelet keeps 4 KiB of a termination message."""
+_T = TypeVar("_T")
+
+_MAX_TEXT = 1000
+"""Maximum length of an error's text. The operator reads 1024 characters of a termination message."""
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
     """Add the agent's commands to ``parser``. Each sets ``run``, a function that returns the exit code."""
     commands = parser.add_subparsers(dest="agent_command", required=True)
     snapshot = commands.add_parser("snapshot", help="stream a snapshot to a volume or a bucket")
-    snapshot.add_argument("--endpoint", required=True, help="client URL of the cluster")
     snapshot.add_argument("--target", required=True, help="file:///path, or s3://, gs:// or az://bucket/key")
     snapshot.add_argument("--cluster-id", default="", help="ID that the cluster must have, in hexadecimal")
-    snapshot.add_argument("--tls-dir", type=Path, help="folder with ca.crt, tls.crt and tls.key")
     snapshot.add_argument("--compress", action="store_true", help="compress the file with zstd")
     snapshot.set_defaults(run=lambda args: _report(lambda: _snapshot(args)))
+
+    archive = commands.add_parser("archive", help="back a cluster up on a schedule, until stopped")
+    archive.add_argument("--target", required=True, help="the archive's folder, in a form as for snapshot")
+    archive.add_argument("--cluster-id", required=True, help="ID that the cluster must have, in hexadecimal")
+    archive.add_argument("--namespace", help="refuse to start unless $POD_NAMESPACE is this one")
+    archive.add_argument("--schedule", required=True, help="when to take snapshots, as for cron")
+    archive.add_argument("--time-zone", default="UTC", help="time zone of the schedules")
+    archive.add_argument("--continuous", action="store_true", help="archive the changes between snapshots")
+    archive.add_argument("--keep-count", type=int, help="snapshots to keep")
+    archive.add_argument("--keep-days", type=int, help="days that stay restorable")
+    archive.add_argument("--prove", action="store_true", help="restore backups, and compare their hashes")
+    archive.add_argument("--proof-schedule", help="when to prove; default: after each snapshot")
+    archive.add_argument("--scratch", type=Path, help="folder in which proofs restore")
+    archive.add_argument(
+        "--request-file", required=True, type=Path, help="each new text in this file asks for a snapshot"
+    )
+    archive.add_argument("--host", help="address at which to serve the report; default: all")
+    archive.add_argument("--port", type=int, default=ARCHIVER_PORT, help="port of the report")
+    archive.set_defaults(run=lambda args: _report(lambda: _archive(args)))
+
+    for command in (snapshot, archive):
+        command.add_argument("--endpoint", required=True, help="client URL of the cluster")
+        command.add_argument("--tls-dir", type=Path, help="folder with ca.crt, tls.crt and tls.key")
 
     restore = commands.add_parser(
         "restore", help="create a data directory from a snapshot, unless it has content"
     )
     restore.add_argument("--source", required=True, help="file:///path, or s3://, gs:// or az://bucket/key")
+    restore.add_argument("--archive", action="store_true", help="the source is a folder with backups")
+    restore.add_argument(
+        "--time", type=datetime.fromisoformat, help="time in the archive; default: the latest"
+    )
+    restore.add_argument("--revision", type=int, help="revision in the archive, instead of a time")
     restore.add_argument("--sha256", default="", help="checksum that the file must have")
     restore.add_argument("--data-dir", required=True, type=Path, help="directory to create")
     restore.add_argument(
@@ -59,7 +92,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     detach.add_argument("--initial-advertise-peer-urls", required=True)
     detach.set_defaults(run=lambda args: _report(lambda: _detach(args)))
 
-    for command in (snapshot, restore):
+    for command in (snapshot, archive, restore):
         command.add_argument(
             "--s3-endpoint", "--store-endpoint", help="URL of the store; default: the cloud's own"
         )
@@ -83,59 +116,107 @@ def _key() -> Key | None:
     return None if text is None else Key.parse(text, "the encryption key")
 
 
-def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
-    from kvclient.tokens import Credentials
-
-    from kvoperator.agent.snapshot import take_snapshot
-
+def _credentials() -> Credentials | None:
     user = os.environ.get(AUTH_USER)
-    credentials = Credentials(user, os.environ.get(AUTH_PASSWORD, "")) if user else None
-    place = place_of(args.target, _store_options(args))
-    cluster_id = int(args.cluster_id, 16) if args.cluster_id else None
+    return Credentials(user, os.environ.get(AUTH_PASSWORD, "")) if user else None
 
-    async def take() -> dict[str, Any]:
+
+def _until_stopped(work: Coroutine[None, None, _T], code: int) -> _T:
+    """Run ``work``. SIGTERM cancels it, and the process then exits with ``code``."""
+
+    async def run() -> _T:
         task = asyncio.current_task()
         assert task is not None
         # Don't raise an exception here: in the middle of grpc's code, it would crash the process.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-        result = await take_snapshot(
-            args.endpoint,
-            place,
-            cluster_id=cluster_id,
-            tls_directory=args.tls_dir,
-            credentials=credentials,
-            key=_key(),
-            compress=args.compress,
-        )
-        return result.to_json()
+        return await work
 
     try:
-        return asyncio.run(take())
+        return asyncio.run(run())
     except asyncio.CancelledError:
-        sys.exit(128 + signal.SIGTERM)
+        sys.exit(code)
+
+
+def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
+    from kvoperator.agent.snapshot import take_snapshot
+
+    work = take_snapshot(
+        args.endpoint,
+        place_of(args.target, _store_options(args)),
+        cluster_id=int(args.cluster_id, 16) if args.cluster_id else None,
+        tls_directory=args.tls_dir,
+        credentials=_credentials(),
+        key=_key(),
+        compress=args.compress,
+    )
+    return _until_stopped(work, 128 + signal.SIGTERM).to_json()
+
+
+def _archive(args: argparse.Namespace) -> dict[str, Any]:
+    from kvclient.aio import Client
+    from kvclient.backup.archiver import Settings
+    from kvclient.backup.retention import Retention
+    from kvclient.backup.schedule import Schedule
+
+    from kvoperator.agent.archiver import ArchiverService, client_tls
+
+    if args.namespace not in (None, os.environ.get("POD_NAMESPACE")):
+        raise AgentError(
+            f"this pod is a copy, and would write into the archive of namespace {args.namespace}"
+        )
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    settings = Settings(
+        schedule=Schedule(args.schedule, args.time_zone),
+        is_continuous=args.continuous,
+        retention=Retention(args.keep_count, args.keep_days),
+        proves=args.prove,
+        proof_schedule=Schedule(args.proof_schedule, args.time_zone) if args.proof_schedule else None,
+        scratch=args.scratch,
+    )
+
+    async def work() -> dict[str, Any]:
+        with client_tls(args.tls_dir, os.environ.get(MORE_AUTHORITIES, "")) as tls:
+            async with Client([args.endpoint], tls=tls, credentials=_credentials()) as client:
+                service = ArchiverService(
+                    client,
+                    int(args.cluster_id, 16),
+                    args.target,
+                    settings,
+                    options=_store_options(args),
+                    key=_key(),
+                    request_file=args.request_file,
+                    proven_ms=int(1000 * from_timestamp(os.environ.get(LAST_PROOF))),
+                )
+                await service.run(args.host, args.port)
+        return {}
+
+    return _until_stopped(work(), 0)
 
 
 def _restore(args: argparse.Namespace) -> dict[str, Any]:
-    from kvoperator.agent.restore import RestoreArguments, restore_snapshot
+    from kvclient.backup.catalog import Point
+
+    from kvoperator.agent.restore import RestoreArguments, restore_archive, restore_snapshot
 
     if os.environ.get(INITIAL_STATE) == "existing":
         # Init containers run again when a node restarts. If the volume was lost, a second restore would give
         # the member its old ID, and it would have forgotten its vote and the entries that it acknowledged.
         return {"skipped": "the cluster was restored before"}
-    return restore_snapshot(
-        place_of(args.source, _store_options(args)),
-        RestoreArguments(
-            data_dir=args.data_dir,
-            name=args.name,
-            initial_cluster=args.initial_cluster,
-            initial_cluster_token=args.initial_cluster_token,
-            initial_advertise_peer_urls=args.initial_advertise_peer_urls,
-            sha256=args.sha256 or None,
-            key=_key(),
-            bump_revision=args.bump_revision,
-        ),
-        former_place_of(args.source, _store_options(args)),
+    options = _store_options(args)
+    arguments = RestoreArguments(
+        data_dir=args.data_dir,
+        name=args.name,
+        initial_cluster=args.initial_cluster,
+        initial_cluster_token=args.initial_cluster_token,
+        initial_advertise_peer_urls=args.initial_advertise_peer_urls,
+        sha256=args.sha256 or None,
+        key=_key(),
+        bump_revision=args.bump_revision,
     )
+    if args.archive:
+        point = Point(args.revision, round(1000 * args.time.timestamp()) if args.time else None)
+        return restore_archive(args.source, options, point, arguments)
+    return restore_snapshot(place_of(args.source, options), arguments, former_place_of(args.source, options))
 
 
 def _detach(args: argparse.Namespace) -> dict[str, Any]:

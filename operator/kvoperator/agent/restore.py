@@ -1,4 +1,4 @@
-"""`kvoperator agent restore`: make the first member's data directory from a snapshot.
+"""`kvoperator agent restore`: make the first member's data directory from a snapshot or an archive.
 
 An init container runs this whenever the first member's pod starts. If the data directory already has content,
 it stays unchanged. A new directory appears under its final name only when it is complete. The volume needs no
@@ -7,16 +7,20 @@ room for a copy of the snapshot, which is read twice where it is stored.
 
 import hashlib
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from kvclient.stores import Key, unpack
+from kvclient.backup.catalog import Point, time_text
+from kvclient.backup.errors import BackupError
+from kvclient.stores import Key, StoreOptions, unpack
 
+from kvoperator.agent.archives import find_archive
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
 
-__all__ = ["RestoreArguments", "restore_snapshot"]
+__all__ = ["RestoreArguments", "restore_archive", "restore_snapshot"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +34,17 @@ class RestoreArguments:
     key: Key | None = None
     bump_revision: int = 0
     """Raise the revision by so much, and mark the new one as compacted."""
+
+    def of_member(self) -> dict[str, Any]:
+        """The keywords of `offline.restore_snapshot`."""
+        return {
+            "name": self.name,
+            "initial_cluster": self.initial_cluster,
+            "initial_advertise_peer_urls": self.initial_advertise_peer_urls,
+            "initial_cluster_token": self.initial_cluster_token,
+            "bump_revision": self.bump_revision,
+            "is_marked_compacted": self.bump_revision > 0,
+        }
 
 
 class _CheckedSnapshot:
@@ -81,35 +96,66 @@ def restore_snapshot(
     """
     from kvclient import offline
 
-    data_dir = arguments.data_dir
+    def restore(staging: Path) -> dict[str, object]:
+        found = place
+        if former is not None and not place.exists() and former.exists():
+            _check_former(place, former, arguments.sha256)
+            found = former
+        expected = arguments.sha256 or found.checksum()
+        snapshot = _CheckedSnapshot(found, expected and expected.lower(), arguments.key)
+        restored = offline.restore_snapshot(snapshot, staging, **arguments.of_member())
+        return {
+            "revision": restored.revision,
+            "clusterID": f"{restored.cluster_id:x}",
+            "sha256": snapshot.sha256,
+        }
+
+    return _create(arguments.data_dir, restore)
+
+
+def restore_archive(
+    location: str, options: StoreOptions, point: Point, arguments: RestoreArguments
+) -> dict[str, object]:
+    """Like `restore_snapshot`, for a point in the backups at ``location``. Errors name the nearest point.
+
+    Only the first member restores, and the others copy its data. So all have the same latest state.
+    """
+    from kvclient.backup.restoring import restore_directory
+
+    def restore(staging: Path) -> dict[str, object]:
+        archive = find_archive(location, point, options, arguments.key)
+        found, restored = restore_directory(
+            archive, point, staging, scratch=staging.parent, **arguments.of_member()
+        )
+        return {
+            "archive": str(archive.store),
+            "time": time_text(found.time_ms),
+            "revision": restored.revision,
+            "clusterID": f"{restored.cluster_id:x}",
+        }
+
+    return _create(arguments.data_dir, restore)
+
+
+def _create(data_dir: Path, restore: Callable[[Path], dict[str, object]]) -> dict[str, object]:
+    from kvclient.offline import SnapshotFileError
+
     if data_dir.exists() and any(data_dir.iterdir()):
         return {"skipped": f"{data_dir} already has content"}
-    if former is not None and not place.exists() and former.exists():
-        _check_former(place, former, arguments.sha256)
-        place = former
     staging = data_dir.with_name(data_dir.name + ".restoring")
     try:
         data_dir.parent.mkdir(parents=True, exist_ok=True)
         shutil.rmtree(staging, ignore_errors=True)
-        expected = arguments.sha256 or place.checksum()
-        snapshot = _CheckedSnapshot(place, expected and expected.lower(), arguments.key)
-        restored = offline.restore_snapshot(
-            snapshot,
-            staging,
-            name=arguments.name,
-            initial_cluster=arguments.initial_cluster,
-            initial_advertise_peer_urls=arguments.initial_advertise_peer_urls,
-            initial_cluster_token=arguments.initial_cluster_token,
-            bump_revision=arguments.bump_revision,
-            is_marked_compacted=arguments.bump_revision > 0,
-        )
+        result = restore(staging)
         if data_dir.exists():
             data_dir.rmdir()
         staging.rename(data_dir)
-    except (ValueError, offline.SnapshotFileError) as error:
+    except BackupError as error:
+        raise AgentError(str(error)) from error
+    except (ValueError, SnapshotFileError) as error:
         raise AgentError(f"can't restore: {error}") from error
     except OSError as error:
         raise AgentError(f"{data_dir} can't be written: {error.strerror or error}") from error
     finally:
         shutil.rmtree(staging, ignore_errors=True)
-    return {"revision": restored.revision, "clusterID": f"{restored.cluster_id:x}", "sha256": snapshot.sha256}
+    return result

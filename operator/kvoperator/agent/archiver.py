@@ -1,0 +1,208 @@
+"""`kvoperator agent archive`: run the archiver of `kvctl backup`, and serve a report for the operator.
+
+The port only reports. Requests come in a file from the pod's annotation, so they need Kubernetes' permission.
+"""
+
+import asyncio
+import logging
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, replace
+from functools import partial
+from itertools import islice, pairwise
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+from kvclient import KvClientError, TlsConfig
+from kvclient.aio import Client
+from kvclient.backup.archive import Archive
+from kvclient.backup.archiver import Archiver, Settings
+from kvclient.backup.catalog import Catalog
+from kvclient.backup.errors import ForeignArchiveError
+from kvclient.backup.reader import current, now_ms
+from kvclient.backup.threads import in_thread
+from kvclient.stores import Key, StoreError, StoreOptions, open_store
+
+from kvoperator.agent.errors import AgentError
+from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
+
+__all__ = ["ArchiverService", "client_tls"]
+
+logger = logging.getLogger(__name__)
+
+_POLL_S: Final = 0.5
+_RETRY_S: Final = 2.0
+_PATIENCE_S: Final = 10.0
+"""An election or a member's restart makes a job fail for a shorter time, which isn't worth a report."""
+_MAX_ERROR: Final = 1024
+
+
+@contextmanager
+def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsConfig | None]:
+    """The settings for a mounted Secret, with further authorities to trust."""
+    if directory is None:
+        yield None
+        return
+    with tempfile.NamedTemporaryFile("w", suffix=".crt") as authorities:
+        print((directory / "ca.crt").read_text(), more_authorities, sep="\n", file=authorities, flush=True)
+        yield TlsConfig(
+            ca_file=Path(authorities.name), cert_file=directory / "tls.crt", key_file=directory / "tls.key"
+        )
+
+
+class ArchiverService:
+    """Backs up one cluster into the folder ``target``.
+
+    If the cluster loses writes that the archive has, it goes on in ``target-2``, then ``target-3``.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        cluster_id: int,
+        target: str,
+        settings: Settings,
+        *,
+        options: StoreOptions,
+        key: Key | None,
+        request_file: Path,
+        proven_ms: int = 0,
+    ) -> None:
+        self._client, self._cluster_id, self._target, self._settings = client, cluster_id, target, settings
+        self._options, self._key, self._request_file, self._proven_ms = options, key, request_file, proven_ms
+        self._archiver: Archiver | None = None
+        self._location = self._request = self._start_error = ""
+        self._started_ms = now_ms()
+        self._failing_since_s: dict[str, float] = {}
+        self._listed: tuple[Catalog, ArchiverReport, int | None] | None = None
+        """The last listing, its window, and the count of gaps then; None if the listing ends with a gap."""
+
+    async def run(self, host: str | None, port: int) -> None:
+        """Work until cancelled."""
+
+        async def answer(_request: web.BaseRequest) -> web.Response:
+            return web.json_response(asdict(self.report()))
+
+        runner = web.ServerRunner(web.Server(answer, access_log=None), shutdown_timeout=1)
+        await runner.setup()
+        await web.TCPSite(runner, host, port).start()
+        watching = asyncio.create_task(self._watch_errors())
+        try:
+            await self._archive()
+        finally:
+            watching.cancel()
+            await runner.cleanup()
+
+    async def _archive(self) -> None:
+        number = 1
+        while True:
+            try:
+                number = await self._prepare(number)
+            except (KvClientError, StoreError, AgentError) as error:
+                if not self._start_error:
+                    logger.warning("start failed: %s", error)
+                self._start_error = str(error)
+                await asyncio.sleep(_RETRY_S)
+                continue
+            self._start_error, self._location = "", self._folder(number)
+            archive = Archive(open_store(self._location, self._options), self._key)
+            archiver = self._archiver = Archiver(self._client, archive, self._settings)
+            archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
+            requests = asyncio.create_task(self._follow_requests(archiver))
+            try:
+                await archiver.run()
+            except ForeignArchiveError as error:
+                number, self._archiver = number + 1, None
+                logger.warning("%s; going on in %s", error, self._folder(number))
+                await asyncio.sleep(_RETRY_S)
+            finally:
+                requests.cancel()
+
+    def _folder(self, number: int) -> str:
+        return self._target if number == 1 else f"{self._target}-{number}"
+
+    async def _prepare(self, number: int) -> int:
+        """Check that the right cluster answers, and return the number of the last folder in use."""
+        if (found := (await current(self._client)).cluster_id) != self._cluster_id:
+            raise AgentError(f"cluster {found:x} answers instead of cluster {self._cluster_id:x}")
+        parent, _, name = self._target.rpartition("/")
+        while await in_thread(partial(open_store(parent, self._options).list, f"{name}-{number + 1}")):
+            number += 1
+        return number
+
+    async def _follow_requests(self, archiver: Archiver) -> None:
+        while True:
+            await asyncio.sleep(_POLL_S)
+            with suppress(OSError):
+                request = self._request_file.read_text().strip()
+                if request not in ("", self._request):
+                    await archiver.snapshot_now()
+                    self._request = request
+
+    def _errors(self) -> dict[str, str]:
+        errors = dict(self._archiver.status.errors) if self._archiver else {}
+        return errors | ({"start": self._start_error} if self._start_error else {})
+
+    async def _watch_errors(self) -> None:
+        while True:
+            known, now_s = self._failing_since_s, time.monotonic()
+            self._failing_since_s = {job: known.get(job, now_s) for job in self._errors()}
+            await asyncio.sleep(_POLL_S)
+
+    def report(self) -> ArchiverReport:
+        now_s = time.monotonic()
+        errors = {
+            job: text[:_MAX_ERROR]
+            for job, text in self._errors().items()
+            if job == PROOF_JOB or now_s - self._failing_since_s.get(job, now_s) >= _PATIENCE_S
+        }
+        if self._archiver is None or (catalog := self._archiver.status.catalog) is None:
+            return ArchiverReport(errors=errors)
+        status, is_continuous = self._archiver.status, self._settings.is_continuous
+        if self._listed is None or self._listed[0] is not catalog:
+            is_broken = any(window.problem for window in islice(catalog.windows(), 1))
+            self._listed = catalog, _window(catalog, is_continuous), None if is_broken else status.gaps
+        _, found, gaps = self._listed
+        if (newest := status.snapshot) is not None:
+            # Changes after a gap can be restored only once the snapshot that follows the gap is stored.
+            is_joined = is_continuous and status.revision >= newest.revision and status.gaps == gaps
+            found = replace(
+                found,
+                snapshot_ms=newest.time_ms,
+                snapshot_revision=newest.revision,
+                latest_ms=max(found.latest_ms, status.stored_ms if is_joined else 0),
+                latest_revision=max(found.latest_revision, status.revision if is_joined else 0),
+                due_ms=self._settings.schedule.due_ms(newest.time_ms),
+            )
+        return replace(
+            found,
+            location=self._location,
+            proven_ms=status.proven_ms,
+            lag_ms=max(0, now_ms() - (status.complete_ms or self._started_ms)) if is_continuous else 0,
+            request=self._request if found.snapshots else "",
+            errors=errors,
+        )
+
+
+def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:
+    windows = list(catalog.windows())[::-1]
+    if not windows:
+        return ArchiverReport()
+    gaps = [
+        [older.last_time_ms, newer.snapshot.time_ms]
+        for older, newer in pairwise(windows)
+        if is_continuous
+        and older.last_time_ms < newer.snapshot.time_ms
+        and (older.problem or not older.segments)
+    ]
+    return ArchiverReport(
+        snapshots=len(windows),
+        earliest_ms=windows[0].snapshot.time_ms,
+        earliest_revision=windows[0].snapshot.revision,
+        latest_ms=windows[-1].last_time_ms,
+        latest_revision=windows[-1].last_revision,
+        gaps=gaps,
+    )
