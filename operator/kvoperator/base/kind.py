@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from kvoperator.base.metrics import Metrics
+from kvoperator.clients.archiver import AskArchiver, ask_archiver
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
@@ -40,6 +41,7 @@ class Tools:
     operator_namespace: str = "kvcluster-system"
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time
+    ask_archiver: AskArchiver = ask_archiver
 
 
 class Reconciler(Protocol):

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from kvnode import __version__
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
+from kvoperator.base.backup_metrics import BackupMetrics
 from kvoperator.model.conditions import ConditionStatus
 from kvoperator.model.status import ClusterStatus
 
@@ -78,6 +79,7 @@ class Metrics:
             [*labels, "secret"],
             registry=self.registry,
         )
+        self.backups = BackupMetrics(self.registry)
 
     def show_expiries(self, namespace: str, name: str, expiries_s: Mapping[str, float]) -> None:
         self._expiry.remove_by_labels({"namespace": namespace, "name": name})
@@ -111,6 +113,7 @@ class Metrics:
     def forget(self, namespace: str, name: str) -> None:
         """Remove the series of a deleted cluster."""
         self._shown_conditions.pop((namespace, name), None)
+        self.backups.show(namespace, name, {})
         for gauge in (
             self._voters,
             self._learners,

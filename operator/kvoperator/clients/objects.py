@@ -1,5 +1,6 @@
 """Convert objects of the API server into what the planner reads."""
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Any, Final
@@ -20,6 +21,7 @@ from kvoperator.model.status import from_timestamp, parse_id
 __all__ = [
     "claim_from",
     "container_exit",
+    "error_in",
     "is_controlled_by",
     "mounts_claim",
     "pod_from",
@@ -101,6 +103,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         has_added_init_containers=any(
             one["name"] not in _OWN_INIT_CONTAINERS for one in pod["spec"].get("initContainers") or ()
         ),
+        failed_restore=_failed_restore(pod),
         role=labels.get(names.LABEL_ROLE),
         is_selected=names.selector_labels(cluster).items() <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),
@@ -127,6 +130,22 @@ def container_exit(container: Mapping[str, Any]) -> ContainerExit | None:
     return None
 
 
+def error_in(message: str) -> str:
+    """The error in an agent's termination message. Any other message is returned as it is."""
+    try:
+        return str(json.loads(message)["error"])
+    except (ValueError, TypeError, KeyError):
+        return message
+
+
+def _failed_restore(pod: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    statuses = (pod.get("status") or {}).get("initContainerStatuses") or ()
+    exits = [container_exit(one) for one in statuses if one.get("name") == "restore"]
+    if not any(one is not None and one.code != 0 for one in exits):
+        return None
+    return next((one for one in pod["spec"].get("initContainers") or () if one["name"] == "restore"), None)
+
+
 def _pod_message(
     status: Mapping[str, Any],
     scheduled: Mapping[str, Any],
@@ -146,7 +165,8 @@ def _pod_message(
         ended = container_exit(init)
         waiting = (init.get("state") or {}).get("waiting") or {}
         if ended is not None and ended.code != 0:
-            return f"init container {init.get('name')} failed: {ended.message or ended.code}"[:256]
+            # The error of a restore ends with the nearest point that can be restored.
+            return f"init container {init.get('name')} failed: {error_in(ended.message) or ended.code}"[:900]
         if waiting.get("reason") not in (None, "PodInitializing"):
             return f"init container {init.get('name')}: {_why_waiting(init)}"[:256]
     state = container.get("state") or {}

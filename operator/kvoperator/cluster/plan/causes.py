@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.model.backup import BACKUP_CONDITION
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.observed import ExitCode, ObservedPod
@@ -26,6 +27,7 @@ class Cause(StrEnum):
     NODE_LOST = "NodeLost"
     OUT_OF_MEMORY = "OutOfMemory"
     QUOTA_EXCEEDED = "QuotaExceeded"
+    RESTORE_FAILED = "RestoreFailed"
     SECRET_MISSING = "SecretMissing"
     SNAPSHOT_MISSING = "SnapshotMissing"
     STORAGE_CLASS_MISSING = "StorageClassMissing"
@@ -33,7 +35,7 @@ class Cause(StrEnum):
     VOLUME_PENDING = "VolumePending"
 
 
-_WARNINGS: Final = frozenset({*CertificateCondition})
+_WARNINGS: Final = frozenset({*CertificateCondition, BACKUP_CONDITION})
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
 _ISSUERS: Final = ("CertificatesIssued", "IssuerReady")
 """These conditions say why a certificate that can't work is not replaced."""
@@ -148,7 +150,7 @@ def _of_pod(pod: ObservedPod, now_s: float) -> Cause | None:
     if re.search("ErrImage|ImagePull|InvalidImageName", f"{waiting} {message}"):
         return Cause.IMAGE_PULL_FAILED
     if re.match(r"init container \S+ failed", message):
-        return Cause.INIT_FAILED
+        return Cause.INIT_FAILED if pod.failed_restore is None else Cause.RESTORE_FAILED
     if re.search("(Create|Run)Container(Config)?Error", f"{waiting} {message}"):
         return Cause.CONTAINER_FAILED
     if now_s - pod.created_s < _PATIENCE_S:

@@ -5,6 +5,7 @@ then looks like drift, and a policy may remove or refuse labels. Repeating such 
 from all other work, so planners skip it for a while.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Final, Generic, TypeVar
@@ -52,6 +53,8 @@ class Change(Generic[_A_co]):
     """One of many short steps, which the API server refuses if the object was replaced."""
     is_optional: bool = False
     """The cluster can do without the change for a while."""
+    is_routine: bool = False
+    """The cluster stays Ready while the change is due."""
     repeat_after_s: float = 0.0
     """After a success, the same action is futile for this long."""
     rest_s: float = 0.0
@@ -65,6 +68,8 @@ class Proposal(Generic[_A_co]):
     changes: tuple[Change[_A_co], ...] = ()
     """Changes that don't depend on each other, the most urgent first. A pass makes one of them."""
     conditions: tuple[Condition, ...] = ()
+    sections: Mapping[str, Mapping[str, Any] | None] = field(default_factory=dict)
+    """The lane's own objects in the status. None removes one; one that isn't named stays as it is."""
     requeue_after_s: float = inf
     """When to look again, if the lane waits for something that no watch reports."""
 

@@ -1,11 +1,12 @@
 """Deleting pods that have ended, and pods that can't start because their spec is outdated."""
 
-from typing import Final
+from typing import Any, Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.evidence import holds_deleted_volume
+from kvoperator.manifests.metadata import drift
 from kvoperator.model.actions import DeletePod
-from kvoperator.model.observed import ObservedPod
+from kvoperator.model.observed import ChildKind, ObservedPod
 
 __all__ = ["delete_ended_pods", "delete_stuck_outdated_pods"]
 
@@ -44,10 +45,25 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
         is_stuck = not pod.is_running and pod.waiting_reason in _STUCK_REASONS
         if pod.waiting_reason == "ContainerCreating" and pod.last_exit is not None:
             is_stuck = False  # its node has restarted, and the member comes back by itself
+        if _has_corrected_restore(context, pod):
+            why = "its restore has failed, and spec.bootstrap has changed"
+            return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
         if is_stuck and context.is_outdated(pod):
             why = f"its spec is outdated, and its member doesn't run ({pod.waiting_reason})"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
     return None
+
+
+def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
+    workload: Any = context.observed.children.get(ChildKind.STATEFUL_SET)
+    if pod.failed_restore is None or pod.is_running or workload is None:
+        return False
+    # Not the image: a policy may rewrite it in every pod.
+    return any(
+        drift({key: one.get(key) for key in ("args", "env")}, pod.failed_restore) is not None
+        for one in workload["spec"]["template"]["spec"].get("initContainers") or ()
+        if one["name"] == "restore"
+    )
 
 
 def _restartable(context: Context) -> list[ObservedPod]:

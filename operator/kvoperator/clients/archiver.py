@@ -1,0 +1,38 @@
+"""Asks a cluster's archiver how it is doing."""
+
+import json
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
+from typing import Final
+
+import aiohttp
+
+from kvoperator.errors import OperatorError
+from kvoperator.model.backup import ARCHIVER_PORT
+from kvoperator.model.backup_status import ArchiverReport
+
+__all__ = ["AskArchiver", "ask_archiver"]
+
+AskArchiver = Callable[[str], Awaitable[ArchiverReport]]
+
+_TIMEOUT_S: Final = 2.0
+"""The other lanes of the pass wait for so long if a NetworkPolicy drops the connection."""
+
+
+async def ask_archiver(address: str, port: int = ARCHIVER_PORT) -> ArchiverReport:
+    """Return the report of the pod with this IP address.
+
+    Raises:
+        OperatorError: it doesn't answer, or not with a report.
+    """
+    url = f"http://[{address}]:{port}/" if ":" in address else f"http://{address}:{port}/"
+    try:
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as session,
+            session.get(url, allow_redirects=False, raise_for_status=True) as response,
+        ):
+            given = json.loads(await response.read())
+        # A pod of another version may have more or fewer fields.
+        return ArchiverReport(**{key: given[key] for key in asdict(ArchiverReport()) if key in given})
+    except (aiohttp.ClientError, TimeoutError, ValueError, TypeError) as error:
+        raise OperatorError(str(error) or f"no answer within {_TIMEOUT_S:.0f} s") from error

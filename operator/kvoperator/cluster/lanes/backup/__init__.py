@@ -1,0 +1,1 @@
+"""The lane that runs the archiver of a cluster with `spec.backup`, and reports on its backups."""

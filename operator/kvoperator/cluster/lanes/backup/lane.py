@@ -1,0 +1,123 @@
+"""The entry of this lane in the table. It makes no request for a cluster without backups."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from math import inf
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, STATEFUL_SETS, resource_of
+from kvoperator.clients.warning_events import latest_warnings
+from kvoperator.cluster.lanes.backup.plan import Action, Apply, Delete, Found, archiver_of, changes, is_own
+from kvoperator.cluster.lanes.backup.report import BackupCondition, container_of, report
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.errors import KubeError, KubeRefusedError, OperatorError
+from kvoperator.manifests.archiver import Archiver
+from kvoperator.manifests.metadata import short_hash
+from kvoperator.model.backup import ANNOTATION_BACKUP_NOW, archiver_name
+from kvoperator.model.conditions import ConditionStatus, condition
+from kvoperator.model.conditions import Reason as ClusterReason
+
+__all__ = ["LANE"]
+
+_LOOK_AGAIN_S: Final = 2.0
+"""While the archiver starts or takes a requested snapshot. No watch reports its progress."""
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
+    observed, backup = context.observed, context.spec.backup
+    old = next((one for one in observed.status.conditions if one.type == BackupCondition.READY), None)
+    if backup is None and old is None:
+        return Proposal(sections={"backup": None})
+    if old is not None and old.status == ConditionStatus.FALSE:
+        tools.cache.forget_secrets(observed.namespace)  # the user may be correcting one
+    found = await _observe(context, tools)
+    wanted = tuple(changes(context, found))
+    if backup is None:
+        tools.metrics.backups.show(observed.namespace, observed.name, {})
+        # The condition reminds the next pass to look for the archiver's objects.
+        unknown, generation = ConditionStatus.UNKNOWN, observed.generation
+        kept = condition(
+            BackupCondition.READY, unknown, ClusterReason.PENDING, "stopping", generation=generation
+        )
+        return Proposal(changes=wanted, conditions=(kept,) if wanted else (), sections={"backup": None})
+    shown = report(context, backup, found)
+    tools.metrics.backups.show(observed.namespace, observed.name, shown.metrics)
+    is_asked = ANNOTATION_BACKUP_NOW in ((found.pod or {}).get("metadata", {}).get("annotations") or {})
+    status = shown.condition.status
+    is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_asked)
+    return Proposal(
+        changes=wanted,
+        conditions=(shown.condition,),
+        sections={"backup": shown.status or None},
+        requeue_after_s=_LOOK_AGAIN_S if is_busy or wanted else inf,
+    )
+
+
+async def _observe(context: Context, tools: Tools) -> Found:
+    cache, namespace, name = tools.cache, context.observed.namespace, archiver_name(context.observed.name)
+    workload = await cache.get(STATEFUL_SETS, namespace, name)
+    found = Found(workload=workload, policy=await cache.get(NETWORK_POLICIES, namespace, name))
+    archiver = archiver_of(context)
+    if archiver is None:
+        return found
+    found = replace(found, secrets_hash=await _secrets_hash(archiver, tools))
+    if workload is None or not is_own(context, workload):
+        return found
+    is_wanted = workload["spec"]["replicas"] > 0
+    # Only `get` finds a pod that has lost its labels, but it asks the API server if there is none.
+    listed = await cache.list(PODS, namespace, stem=name)
+    pod = next((one for one in listed if one["metadata"]["name"] == f"{name}-0"), None)
+    if pod is None and is_wanted:
+        pod = await cache.get(PODS, namespace, f"{name}-0")
+    found = replace(found, pod=pod)
+    address = ((pod or {}).get("status") or {}).get("podIP")
+    if pod is not None and address and "running" in (container_of(pod).get("state") or {}):
+        if "deletionTimestamp" in pod["metadata"]:
+            return found
+        try:
+            return replace(found, report=await tools.ask_archiver(address))
+        except OperatorError as error:
+            return replace(found, problem=str(error))
+    if is_wanted:
+        # Only Events say why a pod can't be created, or can't mount a volume.
+        with suppress(KubeError):
+            warnings = await latest_warnings(cache, namespace, context.now_s - 30 * START_S)
+            return replace(found, problem=warnings.get((pod or workload)["metadata"]["uid"], ""))
+    return found
+
+
+async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:
+    """Changes with each password, key and certificate that the pod reads at its start.
+
+    The Secret's uid goes in too, so that nobody who only reads pods can use the hash to guess a password.
+    """
+    parts = []
+    for name, keys in archiver.secret_keys().items():
+        # Without the right to read the Secret, the user has to restart the pod after a change.
+        with suppress(KubeRefusedError):
+            if secret := await tools.cache.get(SECRETS, archiver.namespace, name):
+                parts.append(
+                    [secret["metadata"]["uid"], [(secret.get("data") or {}).get(key) for key in keys]]
+                )
+    return short_hash(parts)
+
+
+async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
+    cache, namespace = tools.cache, context.observed.namespace
+    if isinstance(action, Apply):
+        await cache.apply(action.manifest, resource_version=action.version)
+    elif isinstance(action, Delete):
+        resource, grace_s = resource_of({"kind": action.kind}), 0 if action.is_forced else None
+        await cache.delete(resource, namespace, action.name, uid=action.uid, grace_s=grace_s)
+    else:
+        patch = {"metadata": {"annotations": {ANNOTATION_BACKUP_NOW: action.request}}}
+        await cache.patch(PODS, namespace, action.name, patch, uid=action.uid)
+    return []
+
+
+LANE: Final[Lane[Action]] = Lane(propose_live=_propose, act=_act, conditions=(BackupCondition.READY,))

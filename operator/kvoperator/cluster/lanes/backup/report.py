@@ -1,0 +1,241 @@
+"""`status.backup`, the condition BackupReady and the metrics, from the archiver's pod and its report."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any, Final
+
+from kvoperator.clients.objects import container_exit, error_in
+from kvoperator.cluster.lanes.backup.plan import (
+    Found,
+    archiver_of,
+    is_own,
+    is_suspended,
+    shown_location,
+    status_before,
+)
+from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.manifests.archiver import Archiver
+from kvoperator.model.backup import (
+    ARCHIVER_CONTAINER,
+    ARCHIVER_PORT,
+    BACKUP_CONDITION,
+    BackupSpec,
+    archiver_name,
+)
+from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
+from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, condition
+from kvoperator.model.status import from_timestamp, to_timestamp
+
+__all__ = ["BackupCondition", "Shown", "container_of", "report"]
+
+_MAX_LAG_S: Final = 60.0
+_MAX_SNAPSHOT_S: Final = 3600.0
+"""A snapshot that isn't stored this long after it was due is overdue, even if it has not failed."""
+_CRASH_MEMORY_S: Final = 600.0
+"""Longer than the kubelet's longest pause between restarts, so a crash loop never looks healthy."""
+_REFRESH_S: Final = 60.0
+_IDLE_REFRESH_S: Final = 300.0
+_MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "checkTime"})
+"""These fields change all the time. Each write of the status wakes everybody who watches KVClusters."""
+_SHOWN_GAPS: Final = 10
+
+
+class BackupCondition(StrEnum):
+    READY = BACKUP_CONDITION
+
+
+class _Reason(StrEnum):
+    BACKED_UP = "BackedUp"
+    FAILING = "BackupFailing"
+    LAGGING = "BackupLagging"
+    OVERDUE = "BackupOverdue"
+    PENDING = "Pending"
+    POD_FAILED = "BackupPodFailed"
+    PROOF_FAILED = "ProofFailed"
+    SUSPENDED = "Suspended"
+    UNREACHABLE = "BackupUnreachable"
+
+
+_STATUS: Final = {
+    _Reason.BACKED_UP: ConditionStatus.TRUE,
+    _Reason.SUSPENDED: ConditionStatus.TRUE,
+    _Reason.PENDING: ConditionStatus.UNKNOWN,
+}
+_Verdict = tuple[_Reason, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Shown:
+    status: Mapping[str, Any]
+    condition: Condition
+    metrics: Mapping[str, float]
+
+
+def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
+    archiver, now_s = archiver_of(context), context.now_s
+    before = status = status_before(context, archiver)
+    if archiver is not None and found.report is not None and found.report.location:
+        status = _status_of(archiver, found.report, before, now_s)
+    old = next((one for one in context.observed.status.conditions if one.type == BACKUP_CONDITION), None)
+    reason, message = _judge(context, backup, found, status, old)
+    is_due = now_s - from_timestamp(before.get("checkTime")) >= (
+        _IDLE_REFRESH_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
+    )
+    has_news = any(status.get(key) != before.get(key) for key in {*status, *before} - _MOVING)
+    shown = condition(
+        BackupCondition.READY,
+        _STATUS.get(reason, ConditionStatus.FALSE),
+        reason,
+        message,
+        generation=context.observed.generation,
+    )
+    is_kept = not (is_due or has_news) and old is not None and old.reason == reason
+    if is_kept and old is not None and reason is _Reason.FAILING:
+        shown = replace(shown, message=old.message)  # errors have request IDs and durations
+    return Shown(before if is_kept else status, shown, _metrics(context, backup, found, status))
+
+
+def _status_of(
+    archiver: Archiver, new: ArchiverReport, before: Mapping[str, Any], now_s: float
+) -> dict[str, Any]:
+    location, backup = shown_location(archiver, new.location), archiver.backup
+    status: dict[str, Any] = {
+        "location": location,
+        "folder": "/".join(location.split("/")[-3:]),
+        "snapshots": new.snapshots,
+        "checkTime": to_timestamp(now_s),
+    }
+    if new.snapshots:
+        status |= {
+            # Round inward, so that both ends can be restored as they are shown.
+            "earliestTime": _time(min(new.earliest_ms + 999, new.latest_ms)),
+            "earliestRevision": new.earliest_revision,
+            "latestTime": _time(new.latest_ms),
+            "latestRevision": new.latest_revision,
+            "lastSuccessTime": _time(new.snapshot_ms),
+            "lastSuccessRevision": new.snapshot_revision,
+            "nextTime": _time(new.due_ms),
+        }
+    if backup.is_continuous:
+        status["lagSeconds"] = new.lag_ms // 1000
+    if new.gaps:
+        status["gaps"] = [{"from": _time(start), "to": _time(end)} for start, end in new.gaps[-_SHOWN_GAPS:]]
+    if request := new.request or before.get("lastRequest"):
+        status["lastRequest"] = request
+    # A restarted archiver knows less about proofs than the status.
+    same = before if before.get("location") == location else {}
+    last_proof = max(same.get("lastProofTime", ""), _time(new.proven_ms) if new.proven_ms else "")
+    if last_proof:
+        status["lastProofTime"] = last_proof
+    former_error = same.get("proofError") if last_proof == same.get("lastProofTime", "") else None
+    if backup.proves and (error := new.errors.get(PROOF_JOB, former_error)):
+        status["proofError"] = error[:MAX_MESSAGE_LENGTH]
+    return status
+
+
+def _time(time_ms: int) -> str:
+    return to_timestamp(time_ms // 1000)
+
+
+def container_of(pod: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    """The status of the archiver's container. The pod may have sidecars."""
+    statuses = ((pod or {}).get("status") or {}).get("containerStatuses") or ()
+    return next((one for one in statuses if one.get("name") == ARCHIVER_CONTAINER), {})
+
+
+def _judge(
+    context: Context, backup: BackupSpec, found: Found, status: Mapping[str, Any], old: Condition | None
+) -> _Verdict:
+    proof_error = status.get("proofError") if backup.proves else None
+    failed_proof = (_Reason.PROOF_FAILED, f"the proof has failed: {proof_error}") if proof_error else None
+    if is_suspended(context):
+        return failed_proof or (_Reason.SUSPENDED, "backups go on when the members run again")
+    if archiver_of(context) is None:
+        return _Reason.PENDING, "backups begin when the cluster serves clients"
+    if fault := _fault(context, found):
+        return _Reason.POD_FAILED, fault
+    new = found.report
+    if new is not None and (errors := {job: one for job, one in new.errors.items() if job != PROOF_JOB}):
+        return _Reason.FAILING, "; ".join(f"{job} failed: {one}" for job, one in sorted(errors.items()))
+    if new is None or not new.location:
+        return _without_report(context, found, old)
+    if backup.is_continuous and new.lag_ms > 1000 * _MAX_LAG_S:
+        return _Reason.LAGGING, f"the archive is more than {_MAX_LAG_S:.0f} s behind the cluster"
+    started = (container_of(found.pod).get("state") or {}).get("running") or {}
+    if context.now_s - max(new.due_ms / 1000, from_timestamp(started.get("startedAt"))) > _MAX_SNAPSHOT_S:
+        return _Reason.OVERDUE, "a snapshot has been due for more than an hour"
+    if failed_proof:
+        return failed_proof
+    if not new.snapshots:
+        return _Reason.PENDING, "taking the first snapshot"
+    return _Reason.BACKED_UP, f"backups are in {status['location']}"
+
+
+def _fault(context: Context, found: Found) -> str:
+    """What is wrong with the archiver's objects, if waiting won't help."""
+    name = archiver_name(context.observed.name)
+    if found.workload is not None and not is_own(context, found.workload):
+        return f"the operator needs the name of StatefulSet {name}, which it did not make"
+    container = container_of(found.pod)
+    state, ended = container.get("state") or {}, container_exit(container)
+    waiting = state.get("waiting") or {}
+    if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing", "CrashLoopBackOff"):
+        return f"{name}-0: {waiting['reason']}: {waiting.get('message') or ''}".strip(": ")
+    is_stopping = found.pod is not None and "deletionTimestamp" in found.pod["metadata"]
+    if ended is None or ended.code == 0 or is_stopping:
+        return ""
+    is_looping = container.get("restartCount", 0) > 1 and context.now_s - ended.finished_s < _CRASH_MEMORY_S
+    if is_looping or "running" not in state:
+        advice = ". Raise spec.backup.resources" if "OOMKilled" in ended.message else ""
+        return f"{name}-0 exited with {ended.code}: {error_in(ended.message)}".strip(": ") + advice
+    return ""
+
+
+def _without_report(context: Context, found: Found, old: Condition | None) -> _Verdict:
+    """Be patient while a pod starts. A failure is shown until the archiver itself says otherwise."""
+    name, namespace = f"{archiver_name(context.observed.name)}-0", context.observed.namespace
+    created = [one["metadata"].get("creationTimestamp") for one in (found.workload, found.pod) if one]
+    times_s = [from_timestamp(one) for one in created]
+    if old is None or old.status == ConditionStatus.TRUE:
+        times_s.append(context.now_s)
+    elif old.status == ConditionStatus.UNKNOWN:
+        times_s.append(from_timestamp(old.last_transition))
+    if context.now_s - max(times_s, default=context.now_s) < START_S:
+        if old is not None and old.status == ConditionStatus.FALSE and old.reason in set(_Reason):
+            return _Reason(old.reason), old.message
+        return _Reason.PENDING, f"waiting for pod {name}"
+    pod: Mapping[str, Any] = found.pod or {"metadata": {}}
+    if "deletionTimestamp" in pod["metadata"]:
+        command = f"kubectl delete pod {name} -n {namespace} --force"
+        return _Reason.POD_FAILED, f"{name} doesn't stop. If its node is switched off: {command}"
+    if found.report is not None:
+        return _Reason.FAILING, "neither the members nor the store have answered the archiver yet"
+    if "running" in (container_of(pod).get("state") or {}):
+        advice = f"Check its node, and that the operator may connect to its port {ARCHIVER_PORT}"
+        return _Reason.UNREACHABLE, f"{name} doesn't answer: {found.problem}. {advice}"
+    conditions = (pod.get("status") or {}).get("conditions") or ()
+    unscheduled = (one.get("message") for one in conditions if one.get("reason") == "Unschedulable")
+    why = next(unscheduled, None) or found.problem or f"see kubectl describe pod {name} -n {namespace}"
+    return _Reason.POD_FAILED, f"{name} doesn't start: {why}"
+
+
+def _metrics(
+    context: Context, backup: BackupSpec, found: Found, status: Mapping[str, Any]
+) -> dict[str, float]:
+    values = {"last_success_seconds": from_timestamp(status.get("lastSuccessTime"))}
+    if backup.proves:
+        values["last_proof_seconds"] = from_timestamp(status.get("lastProofTime"))
+    if "earliestTime" in status:
+        values["earliest_seconds"] = from_timestamp(status["earliestTime"])
+    if backup.is_continuous:
+        values["gaps"] = len(status.get("gaps", ()))
+    if is_suspended(context):
+        return values
+    if "nextTime" in status:
+        values["next_seconds"] = from_timestamp(status["nextTime"])
+    if backup.is_continuous and found.report is not None and found.report.location:
+        values["lag_seconds"] = found.report.lag_ms / 1000
+    elif backup.is_continuous and "latestTime" in status:
+        values["lag_seconds"] = context.now_s - from_timestamp(status["latestTime"])
+    return values

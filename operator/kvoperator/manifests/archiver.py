@@ -1,0 +1,222 @@
+"""The archiver's StatefulSet and NetworkPolicy.
+
+A StatefulSet starts no new pod while the old one exists, so two archivers never write at once. A Deployment
+would start one as soon as the old one is told to stop.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+from kvoperator.manifests.agent import (
+    CLIENT_TLS_MOUNT,
+    agent_container,
+    agent_pod,
+    agent_resources,
+    secret_env,
+    storage_of,
+)
+from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
+from kvoperator.manifests.tls import transport_of
+from kvoperator.model import names
+from kvoperator.model.backup import (
+    ANNOTATION_BACKUP_NOW,
+    ANNOTATION_LAST_PROOF,
+    ARCHIVER_CONTAINER,
+    ARCHIVER_PORT,
+    LABEL_BACKUP_OF,
+    LAST_PROOF,
+    MORE_AUTHORITIES,
+    BackupSpec,
+    archiver_name,
+)
+from kvoperator.model.places import S3Object, VolumeFile, below
+from kvoperator.model.quantity import quantity_text
+from kvoperator.model.spec import ClusterSpec
+
+__all__ = ["Archiver", "selector_labels"]
+
+_REQUESTS: Final = {"cpu": "50m", "memory": "128Mi"}
+_REQUEST_MOUNT: Final = "/etc/kvcluster/backup"
+_SCRATCH_MOUNT: Final = "/scratch"
+
+
+def selector_labels(cluster: str) -> dict[str, str]:
+    """The pod has the name of snapshot pods, so that the NetworkPolicies for those admit it too."""
+    return {"app.kubernetes.io/name": names.SNAPSHOT_APP, LABEL_BACKUP_OF: cluster}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Archiver:
+    cluster: str
+    namespace: str
+    uid: str
+    cluster_id: int
+    spec: ClusterSpec
+    backup: BackupSpec
+    image: str
+    limited_resources: Collection[str] = ()
+
+    @property
+    def folder(self) -> S3Object | VolumeFile:
+        """A restored cluster has a new ID, so it never writes into the archive of its source."""
+        return below(self.backup.target, f"{self.namespace}/{self.cluster}/{self.cluster_id:x}")
+
+    def secret_keys(self) -> dict[str, list[str]]:
+        """The Secrets that the pod reads when it starts, and their keys."""
+        pod, found = self._pod(), dict[str, list[str]]()
+        for one in pod["containers"][0]["env"]:
+            if source := one.get("valueFrom", {}).get("secretKeyRef"):
+                found.setdefault(source["name"], []).append(source["key"])
+        for one in pod["volumes"]:
+            if "secret" in one:
+                found.setdefault(one["secret"]["secretName"], []).extend(("ca.crt", "tls.crt", "tls.key"))
+        return found
+
+    def stateful_set(self, *, replicas: int, secrets_hash: str, last_proof: str) -> Manifest:
+        """The operator replaces the pod when its hash changes. A new ``last_proof`` doesn't change it."""
+        labels = {**self.backup.labels, **self._labels()}
+        annotations = {
+            "kubectl.kubernetes.io/default-container": ARCHIVER_CONTAINER,
+            **self.backup.annotations,
+        }
+        pod = self._pod()
+        annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
+        if last_proof:
+            annotations[ANNOTATION_LAST_PROOF] = last_proof
+        spec = {
+            "replicas": replicas,
+            "serviceName": archiver_name(self.cluster),
+            "podManagementPolicy": "Parallel",
+            "updateStrategy": {"type": "OnDelete"},
+            "revisionHistoryLimit": 1,
+            "selector": {"matchLabels": selector_labels(self.cluster)},
+            "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod},
+        }
+        return self._object("apps/v1", "StatefulSet", spec)
+
+    def network_policy(self, operator_namespace: str) -> Manifest:
+        """Lets the operator read the archiver's report, even where other policies deny everything."""
+        operator = {
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": operator_namespace}},
+            "podSelector": {"matchLabels": {"app.kubernetes.io/name": "kvoperator"}},
+        }
+        spec = {
+            "podSelector": {"matchLabels": selector_labels(self.cluster)},
+            "policyTypes": ["Ingress"],
+            "ingress": [{"from": [operator], "ports": [{"port": ARCHIVER_PORT, "protocol": "TCP"}]}],
+        }
+        return self._object("networking.k8s.io/v1", "NetworkPolicy", spec)
+
+    def _labels(self) -> dict[str, str]:
+        return {
+            **selector_labels(self.cluster),
+            "app.kubernetes.io/component": "backup",
+            "app.kubernetes.io/part-of": "kvcluster",
+            "app.kubernetes.io/managed-by": names.FIELD_MANAGER,
+        }
+
+    def _object(self, api_version: str, kind: str, spec: Manifest) -> Manifest:
+        metadata = {
+            "name": archiver_name(self.cluster),
+            "namespace": self.namespace,
+            "labels": {**self._labels(), names.LABEL_CLUSTER: self.cluster},
+            "ownerReferences": [owner_reference("KVCluster", self.cluster, self.uid)],
+        }
+        return stamped({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
+
+    def _pod(self) -> Manifest:
+        spec, storage = self.spec, storage_of(self.folder, is_read_only=False)
+        args = [
+            f"--endpoint={names.service_url(self.cluster, self.namespace, has_tls=spec.has_tls)}",
+            f"--cluster-id={self.cluster_id:x}",
+            f"--namespace={self.namespace}",
+            f"--target={storage.location}",
+            *storage.args,
+            *_settings(self.backup),
+            f"--request-file={_REQUEST_MOUNT}/request",
+            f"--scratch={_SCRATCH_MOUNT}",
+        ]
+        env = [
+            *storage.env,
+            {"name": "POD_NAMESPACE", "valueFrom": _field("metadata.namespace")},
+            {"name": LAST_PROOF, "valueFrom": _annotation(ANNOTATION_LAST_PROOF)},
+        ]
+        request = {"items": [{"path": "request", **_annotation(ANNOTATION_BACKUP_NOW)}]}
+        volumes = [*storage.volumes, {"name": "request", "downwardAPI": request}, self._scratch()]
+        mounts = [
+            *storage.mounts,
+            {"name": "request", "mountPath": _REQUEST_MOUNT, "readOnly": True},
+            {"name": "scratch", "mountPath": _SCRATCH_MOUNT},
+        ]
+        side = transport_of(spec).client
+        if spec.has_tls and side.operator_secret is not None:
+            args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
+            mounts.append({"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True})
+            secret = {"secretName": side.operator_secret, "defaultMode": 0o440}
+            volumes.append({"name": "operator-tls", "secret": secret})
+            if side.authorities:
+                env.append({"name": MORE_AUTHORITIES, "value": side.authorities})
+        if spec.auth_secret is not None:
+            env += secret_env(
+                spec.auth_secret, {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"}
+            )
+        container = agent_container(
+            name=ARCHIVER_CONTAINER,
+            image=self.image,
+            command="archive",
+            args=args,
+            env=env,
+            mounts=mounts,
+            pull_policy=spec.image.pull_policy,
+            resources={key: dict(one) for key, one in self.backup.resources.items()} or self._resources(),
+        )
+        container["ports"] = [{"name": "report", "containerPort": ARCHIVER_PORT, "protocol": "TCP"}]
+        container["livenessProbe"] = {
+            "httpGet": {"path": "/", "port": "report", "scheme": "HTTP"},
+            "periodSeconds": 30,
+            "timeoutSeconds": 10,
+            "failureThreshold": 6,
+        }
+        return agent_pod(spec, container, volumes, self.backup.service_account)
+
+    def _resources(self) -> Manifest:
+        """Like a snapshot's pod, but with requests even if the spec has none: a quota may demand them."""
+        found = agent_resources(self.spec.resources, self.limited_resources)
+        requests = {name: one for name, one in _REQUESTS.items() if name not in self.limited_resources}
+        requests |= found.get("requests", {})
+        return {**found, "requests": requests} if requests else found
+
+    def _scratch(self) -> Manifest:
+        """Where proofs restore. They need room for a snapshot file and a data directory."""
+        if self.backup.proof_storage_class is None:
+            return {"name": "scratch", "emptyDir": {}}
+        claim = {
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": self.backup.proof_storage_class,
+            "resources": {"requests": {"storage": quantity_text(2 * self.spec.storage_bytes)}},
+        }
+        return {"name": "scratch", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
+
+
+def _settings(backup: BackupSpec) -> list[str]:
+    values = {
+        "schedule": backup.schedule,
+        "time-zone": backup.time_zone,
+        "keep-count": backup.keep_count,
+        "keep-days": backup.keep_days,
+        "proof-schedule": backup.proof_schedule,
+    }
+    switches = {"--continuous": backup.is_continuous, "--prove": backup.proves}
+    return [
+        *(f"--{name}={value}" for name, value in values.items() if value is not None),
+        *(name for name, is_on in switches.items() if is_on),
+    ]
+
+
+def _field(path: str) -> Manifest:
+    return {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}
+
+
+def _annotation(name: str) -> Manifest:
+    return _field(f"metadata.annotations['{name}']")
