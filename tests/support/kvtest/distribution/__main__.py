@@ -1,0 +1,86 @@
+"""The command line. docs/releasing.md describes the settings, which come from the environment."""
+
+import argparse
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from kvtest.distribution import charts, images, plugin, records, registry, wheels
+from kvtest.distribution.release import ARCHITECTURES, PYTHONS, Release
+from kvtest.distribution.tools import ReleaseError, install_programs
+from kvtest.documents import ROOT
+
+#: In this order, because the last two describe what the others have built.
+PARTS = {
+    "packages": wheels.build_packages,
+    "wheels": wheels.build_compiled_wheels,
+    "plugin": plugin.build_plugin,
+    "images": images.build_images,
+    "charts": charts.build_charts,
+    "krew": plugin.write_krew_manifest,
+    "sboms": records.write_sboms,
+}
+
+
+def build(release: Release, parts: list[str]) -> None:
+    """Build these parts and keep the other files in dist, or all parts in an emptied dist.
+
+    A part that fails doesn't stop the others, because few machines can build everything.
+    """
+    for part in set(parts) - set(PARTS):
+        raise ReleaseError(f"PARTS may name {', '.join(PARTS)}, not {part}")
+    tag = os.environ.get("TAG")
+    if tag and tag != f"v{release.version}":
+        raise ReleaseError(f"the tag is {tag}, but kvnode.__version__ is {release.version}")
+    release.dist.mkdir(parents=True, exist_ok=True)
+    for file in release.dist.iterdir():
+        if file.is_file() and (not parts or file.name == records.CHECKSUMS):
+            file.unlink()
+    failures = []
+    for part, step in PARTS.items():
+        if part in parts or not parts:
+            print(f"Building {part}", file=sys.stderr)
+            try:
+                step(release)
+            except ReleaseError as error:
+                print(f"Building {part} failed; the cause follows at the end", file=sys.stderr)
+                failures.append(f"{part}: {error}")
+    records.write_checksums(release)
+    for file in sorted(release.dist.iterdir()):
+        print(f"{file.stat().st_size / 1e6:7.2f} MB  {file.name}", flush=True)
+    if failures:
+        raise ReleaseError("\n\n".join(["the release is not complete", *failures]))
+
+
+def main(arguments: list[str] | None = None, dist: Path = ROOT / "dist") -> None:
+    parser = argparse.ArgumentParser(prog="python -m kvtest.distribution")
+    parser.add_argument("command", choices=("build", "publish", "programs"))
+    command = parser.parse_args(arguments).command
+
+    def words(name: str) -> tuple[str, ...]:
+        return tuple(os.environ.get(name, "").replace(",", " ").split())
+
+    try:
+        with tempfile.TemporaryDirectory(prefix="kvcluster-release-") as work:
+            release = Release(
+                dist=dist,
+                work=Path(work),
+                registry=os.environ.get("REGISTRY", "").rstrip("/"),
+                download_url=os.environ.get("DOWNLOAD_URL", ""),
+                architectures=words("ARCHITECTURES") or tuple(ARCHITECTURES.values()),
+                pythons=words("PYTHONS") or PYTHONS,
+            )
+            if command == "build":
+                build(release, list(words("PARTS")))
+            elif command == "publish":
+                for reference in registry.publish(release):
+                    print(reference)
+            else:
+                install_programs()
+    except ReleaseError as error:
+        sys.exit(f"kvcluster: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,87 @@
+"""Every chart as a Helm package and as an OCI archive, and the operator's chart rendered as install.yaml."""
+
+import json
+import re
+import shutil
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import yaml
+from kvtest.distribution.release import IMAGES, Release
+from kvtest.distribution.tools import ReleaseError, emptied, program, run
+from kvtest.documents import ROOT
+
+NAMESPACE = "kvcluster-system"
+_OWN_REPOSITORY = re.compile(rf"^( +repository: )({'|'.join(IMAGES.values())})\b", re.M)
+_HEADER = """\
+# The kvcluster operator {version}. To install or upgrade it:
+#   kubectl apply --server-side -f install.yaml
+# `kubectl delete -f install.yaml` deletes the CRDs too, and with them every KVCluster.
+"""
+
+
+def chart_names() -> list[str]:
+    return sorted(path.parent.name for path in ROOT.glob("charts/*/Chart.yaml"))
+
+
+def build_charts(release: Release) -> None:
+    for name in chart_names():
+        _write_oci_archive(release, name, _package(release, name))
+    text = install_yaml(release.dist / f"kvcluster-{release.version}.tgz", program("helm"))
+    (release.dist / "install.yaml").write_text(_HEADER.format(version=release.version) + text)
+
+
+def _package(release: Release, name: str) -> Path:
+    """Package a chart whose default images are those in the release's registry."""
+    copy = shutil.copytree(ROOT / "charts" / name, emptied(release.work / "chart") / name)
+    shutil.copy(ROOT / "LICENSE", copy)
+    values = copy / "values.yaml"  # edited as text, so that `helm show values` still shows the comments
+    values.write_text(
+        _OWN_REPOSITORY.sub(lambda old: old[1] + release.repository(old[2]), values.read_text())
+    )
+    run(program("helm"), "package", copy, "--destination", release.dist)
+    package = release.dist / f"{name}-{release.version}.tgz"
+    if not package.exists():
+        raise ReleaseError(
+            f"charts/{name}/Chart.yaml must have the name {name} and version {release.version}"
+        )
+    return package
+
+
+def _write_oci_archive(release: Release, name: str, package: Path) -> None:
+    """Write what ``helm push`` would upload, as an OCI layout."""
+    folder = emptied(release.work / "oci")
+    shutil.copy(package, folder)
+    metadata = yaml.safe_load((ROOT / "charts" / name / "Chart.yaml").read_text())
+    (folder / "config.json").write_text(json.dumps(metadata))
+    run(
+        *(program("oras"), "push", "--oci-layout", f"layout:{release.version}"),
+        "--config=config.json:application/vnd.cncf.helm.config.v1+json",
+        f"{package.name}:application/vnd.cncf.helm.chart.content.v1.tar+gzip",
+        cwd=folder,
+    )
+    with tarfile.open(release.chart_archive(name), "w") as archive:
+        for entry in ("oci-layout", "index.json", "blobs"):
+            archive.add(folder / "layout" / entry, entry)
+
+
+def install_yaml(chart: Path, helm: str) -> str:
+    """The chart's objects with its default values. The namespace and the CRDs come first."""
+    # Without a cluster, helm assumes a Kubernetes that may be too old for the chart.
+    options = ("--namespace", NAMESPACE, "--kube-version=1.34.0", "--no-hooks")
+    rendered = run(helm, "template", "kvcluster", chart, *options)
+    objects = [each for each in yaml.load_all(rendered, Loader=yaml.CSafeLoader) if each]
+    objects.sort(key=lambda each: each["kind"] != "CustomResourceDefinition")
+    for each in objects:
+        _remove_marks_of_helm(each["metadata"])
+        if each["kind"] == "Deployment":
+            _remove_marks_of_helm(each["spec"]["template"]["metadata"])
+    namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
+    return yaml.dump_all([namespace, *objects], Dumper=yaml.CSafeDumper, sort_keys=False, explicit_start=True)
+
+
+def _remove_marks_of_helm(metadata: dict[str, Any]) -> None:
+    for marks in (metadata.get("labels", {}), metadata.get("annotations", {})):
+        for key in ("app.kubernetes.io/managed-by", "helm.sh/chart", "helm.sh/resource-policy"):
+            marks.pop(key, None)

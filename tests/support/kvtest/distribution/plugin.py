@@ -1,0 +1,88 @@
+"""``kubectl kv`` as a program that brings its own Python, and its manifest for krew."""
+
+import shutil
+import sys
+import tarfile
+import tomllib
+
+import yaml
+from kvtest.distribution.release import ARCHITECTURES, Release, own_architecture
+from kvtest.distribution.tools import LOCKED, ReleaseError, emptied, python_tools, run, sha256
+from kvtest.distribution.wheels import portable_packages
+from kvtest.documents import ROOT
+
+_START = """\
+import os
+
+# PyInstaller points this at the bundled libraries, which would break kubectl's login helpers and the browser.
+os.environ.pop("LD_LIBRARY_PATH", None)
+if "LD_LIBRARY_PATH_ORIG" in os.environ:
+    os.environ["LD_LIBRARY_PATH"] = os.environ.pop("LD_LIBRARY_PATH_ORIG")
+
+from {module} import {function}
+
+raise SystemExit({function}())
+"""
+
+
+def build_plugin(release: Release) -> None:
+    """Build the archive for this processor. It needs a glibc that is at least as new as this machine's."""
+    uv, work = python_tools() / "uv", emptied(release.work / "plugin")
+    run(uv, "venv", "--python", sys.executable, work / "venv")
+    install = (uv, "pip", "install", "--python", work / "venv")
+    run(*install, "--require-hashes", "--only-binary=:all:", "-r", ROOT / "node/requirements.txt")
+    run(*install, "--constraint", LOCKED, "pyinstaller")
+    run(*install, "--no-deps", *portable_packages(release).glob("kvcluster-*.whl"))
+
+    scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
+    module, function = scripts["kubectl-kv"].split(":")
+    (work / "start.py").write_text(_START.format(module=module, function=function))
+    run(
+        *(work / "venv/bin/pyinstaller", "--name=kubectl-kv", "--noupx"),
+        # Commands are imported when they are used, and the console has static files.
+        "--collect-all=kvclient",
+        "--collect-submodules=kvnode",
+        "--collect-submodules=kvoperator.plugin",
+        "--recursive-copy-metadata=kvcluster",  # for the licenses, and the SBOM
+        "start.py",
+        cwd=work,
+    )
+    folder = work / "dist/kubectl-kv"
+    run(folder / "kubectl-kv", "--help")
+    shutil.copy(ROOT / "LICENSE", folder)
+    # krew refuses an archive with links.
+    with tarfile.open(release.plugin_archive(own_architecture()), "w:gz", dereference=True) as archive:
+        for path in sorted(folder.iterdir()):
+            archive.add(path, path.name)
+
+
+def write_krew_manifest(release: Release) -> None:
+    """Describe the archives that are in dist."""
+    platforms = [
+        {
+            "selector": {"matchLabels": {"os": "linux", "arch": architecture}},
+            "uri": release.url(archive),
+            "sha256": sha256(archive),
+            "bin": "kubectl-kv",
+        }
+        for architecture in ARCHITECTURES.values()
+        if (archive := release.plugin_archive(architecture)).exists()
+    ]
+    if not platforms:
+        raise ReleaseError(
+            f"{release.dist} has no archive of kubectl-kv; `make release PARTS=plugin` builds one"
+        )
+    spec = {
+        "version": f"v{release.version}",
+        "shortDescription": "Inspect and operate kvcluster stores",
+        "description": "Shows the health of a KVCluster, reads and writes its keys, opens its console,\n"
+        "and backs it up, restores it and repairs it.\n",
+        "platforms": platforms,
+    }
+    manifest = {
+        "apiVersion": "krew.googlecontainertools.github.com/v1alpha2",
+        "kind": "Plugin",
+        "metadata": {"name": "kv"},
+        "spec": spec,
+    }
+    (release.dist / "kv.yaml").write_text(yaml.safe_dump(manifest, sort_keys=False))

@@ -1,0 +1,66 @@
+"""Pushes the images and charts in dist to a registry. ``docker login`` or ``oras login`` gives access."""
+
+import uuid
+from collections.abc import Iterator
+
+from kvtest.distribution.charts import chart_names
+from kvtest.distribution.records import verify_checksums
+from kvtest.distribution.release import IMAGES, Release
+from kvtest.distribution.tools import ReleaseError, emptied, program, run
+
+
+def publish(release: Release) -> Iterator[str]:
+    """Check everything, then push. Yields each REPOSITORY@DIGEST, which is what cosign signs."""
+    if not release.registry:
+        raise ReleaseError("name the registry: make publish REGISTRY=HOST/PATH")
+    verify_checksums(release)
+    needed = [release.image_archive(name, each) for name in IMAGES.values() for each in release.architectures]
+    install = release.dist / "install.yaml"
+    needed += [*map(release.chart_archive, chart_names()), install]
+    if missing := [file.name for file in needed if not file.exists()]:
+        raise ReleaseError(f"{release.dist} lacks {', '.join(missing)}")
+    if f" {release.repository(IMAGES['operator'])}:" not in install.read_text():
+        raise ReleaseError(
+            f"the charts name another registry; run `make release REGISTRY={release.registry}`"
+        )
+    # Images first, so that no published chart names an image that isn't there.
+    for name in IMAGES.values():
+        yield push_image(release, name)
+    for name in chart_names():
+        yield push_chart(release, name)
+
+
+def push_image(release: Release, name: str) -> str:
+    """Push one tag for all architectures."""
+    index, repository = f"localhost/index-{uuid.uuid4().hex}", release.repository(name)
+    digest = emptied(release.work / "push") / "digest"
+    run("buildah", "manifest", "create", index)
+    try:
+        for architecture in release.architectures:
+            run(
+                "buildah",
+                "manifest",
+                "add",
+                index,
+                f"oci-archive:{release.image_archive(name, architecture)}",
+            )
+        options = ("--all", f"--tls-verify={not _is_on_loopback(release)}", f"--digestfile={digest}")
+        run("buildah", "manifest", "push", *options, index, f"docker://{repository}:{release.version}")
+    finally:
+        run("buildah", "manifest", "rm", index)
+    return f"{repository}@{digest.read_text().strip()}"
+
+
+def push_chart(release: Release, name: str) -> str:
+    source, repository = (
+        f"{release.chart_archive(name)}:{release.version}",
+        release.repository(f"charts/{name}"),
+    )
+    plain = f"--to-plain-http={_is_on_loopback(release)}"
+    run(program("oras"), "cp", "--from-oci-layout", source, plain, f"{repository}:{release.version}")
+    return f"{repository}@{run(program('oras'), 'resolve', '--oci-layout', source).strip()}"
+
+
+def _is_on_loopback(release: Release) -> bool:
+    """As with Docker, only such a registry may go without TLS."""
+    return release.registry.split("/")[0].split(":")[0] in ("localhost", "127.0.0.1")

@@ -1,0 +1,86 @@
+"""Finds, installs and runs the tools that a release needs."""
+
+import functools
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from kvtest.documents import ROOT
+
+#: Beside the lab's programs, so that all checkouts share them.
+CONDA = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "release"
+PROGRAMS = ROOT / "tests/distribution/programs.yml"
+LOCKED = ROOT / "tests/distribution/tools.txt"
+
+
+class ReleaseError(Exception):
+    """The message says what went wrong, and what to do."""
+
+
+def run(*command: str | Path, cwd: Path | None = None, **environment: str) -> str:
+    """Return a command's standard output. Its other output is shown only if it fails."""
+    words = [str(word) for word in command]
+    if shutil.which(words[0]) is None:
+        raise ReleaseError(f"{words[0]} is missing; on Debian and Ubuntu: apt-get install {words[0]}")
+    done = subprocess.run(words, cwd=cwd, env=os.environ | environment, capture_output=True, text=True)
+    if done.returncode != 0:
+        raise ReleaseError(f"{' '.join(words)} failed:\n{done.stdout[-2000:]}{done.stderr[-4000:]}")
+    return done.stdout
+
+
+def find(name: str) -> str | None:
+    """The path of a program of ``programs.yml``, if it is installed."""
+    return shutil.which(name, path=f"{CONDA / 'bin'}:{os.environ['PATH']}")
+
+
+def program(name: str) -> str:
+    """The path of a program of ``programs.yml``. If it is missing, micromamba installs it."""
+    if find(name) is None and shutil.which("micromamba"):
+        install_programs()
+    found = find(name)
+    if found is None:
+        raise ReleaseError(f"{name} is missing; install it, or install micromamba, which then fetches it")
+    return found
+
+
+def install_programs() -> None:
+    if shutil.which("micromamba") is None:
+        raise ReleaseError(f"micromamba is missing; it installs the programs in {PROGRAMS}")
+    installed = CONDA / PROGRAMS.name
+    if not installed.exists() or installed.read_text() != PROGRAMS.read_text():
+        run("micromamba", "create", "--quiet", "--yes", "--prefix", CONDA, "--file", PROGRAMS)
+        shutil.copy(PROGRAMS, installed)
+
+
+@functools.cache
+def python_tools() -> Path:
+    """The folder with uv, auditwheel and twine, at the locked versions."""
+    home = ROOT / "build/release-tools"
+    installed = home / LOCKED.name
+    if not installed.exists() or installed.read_text() != LOCKED.read_text():
+        run(sys.executable, "-m", "venv", "--clear", home)
+        run(
+            home / "bin/pip",
+            "install",
+            "--no-compile",
+            "--only-binary=:all:",
+            "--require-hashes",
+            "-r",
+            LOCKED,
+        )
+        shutil.copy(LOCKED, installed)
+    return home / "bin"
+
+
+def emptied(folder: Path) -> Path:
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    return folder
+
+
+def sha256(file: Path) -> str:
+    with file.open("rb") as opened:
+        return hashlib.file_digest(opened, "sha256").hexdigest()
