@@ -9,6 +9,7 @@
                              API server compacts it
     kube image DIR TAG [--target T]
                              build DIR/Dockerfile and load it into every node as TAG
+    kube build-flags         print the flags with which buildah uses the lab's base images
     kube exec CMD...         run CMD in the control plane's network namespace, KUBECONFIG set
     kube node-stop NAME      cut a node's power: its kubelet and containers are gone
     kube node-start NAME     bring it back
@@ -29,6 +30,7 @@ namespaces: they have no way out.
 import argparse
 import json
 import os
+import shlex
 import shutil
 import sys
 from pathlib import Path
@@ -146,6 +148,8 @@ def _parser() -> argparse.ArgumentParser:
     command.add_argument("--target")
     command.add_argument("--build-arg", action="append", default=[])
     command.set_defaults(run=_build_image)
+
+    commands.add_parser("build-flags").set_defaults(run=lambda _: print(shlex.join(images.build_flags())))
 
     command = commands.add_parser("exec")
     command.add_argument("command", nargs=argparse.REMAINDER)

@@ -11,6 +11,9 @@ BUSYBOX = Path("/bin/busybox")
 PAUSE_MARK = b"2147483647"
 """The longest possible sleep. It also identifies the pause process among a pod's processes."""
 
+_WITHOUT_ENGINE = ("--isolation", "chroot", "--pull-never", "--network", "host")
+"""Build without pulling from a registry and without a container engine."""
+
 OWN_IMAGES = {
     layout.PAUSE_IMAGE: f'ENTRYPOINT ["/bin/busybox", "sleep", "{PAUSE_MARK.decode()}"]',
     layout.BUSYBOX_IMAGE: 'RUN ["/bin/busybox", "--install", "-s", "/bin"]',
@@ -46,19 +49,27 @@ def build_image(
     The build arguments ``BASE_IMAGE`` and ``BUILD_IMAGE`` name the base images. Layers are cached, so the
     dependencies aren't installed again when only the project's sources change.
     """
-    make_own_images()
-    options = ["--layers", "-f", str(file or context / "Dockerfile")]
-    for image in layout.BASE_IMAGES:
-        options += ["--build-arg", f"{image.argument}={image.tag}"]
+    options = ["--layers", "-f", str(file or context / "Dockerfile"), *_own_base_images()]
     options += [option for argument in arguments for option in ("--build-arg", argument)]
     if target is not None:
         options += ["--target", target]
-    _build(context, tag, *options, *_registry_access())
+    _build(context, tag, *options)
     archive = layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
     _archive(tag, archive)
     for node in layout.node_names():
         load(node, archive)
     say(f"loaded {tag}, {archive.stat().st_size / 1e6:.0f} MB")
+
+
+def build_flags() -> list[str]:
+    """The flags with which ``buildah bud`` builds the project's Dockerfile as the lab does."""
+    return [*_WITHOUT_ENGINE, *_own_base_images()]
+
+
+def _own_base_images() -> list[str]:
+    make_own_images()
+    arguments = [f"--build-arg={image.argument}={image.tag}" for image in layout.BASE_IMAGES]
+    return [*arguments, *_registry_access()]
 
 
 def load(node: str, archive: Path) -> None:
@@ -67,9 +78,7 @@ def load(node: str, archive: Path) -> None:
 
 
 def _build(context: Path, tag: str, *options: str) -> None:
-    """Build without pulling from a registry and without a container engine (chroot isolation)."""
-    settings = ("--isolation", "chroot", "--pull-never", "--network", "host")
-    run("buildah", "bud", "-q", *settings, *options, "-t", tag, context)
+    run("buildah", "bud", "-q", *_WITHOUT_ENGINE, *options, "-t", tag, context)
 
 
 def _registry_access() -> list[str]:
