@@ -48,6 +48,12 @@ spec:
                 !has(oldSelf.spec) || !has(oldSelf.spec.bootstrap) || (has(self.spec) && has(self.spec.bootstrap))
                 || (has(oldSelf.status) && has(oldSelf.status.clusterID))
               message: "bootstrap can't be changed or removed before the restore has finished: the cluster would begin empty"
+            - rule: >-
+                !has(self.spec.bootstrap) || (has(oldSelf.spec.bootstrap) && (self.spec.bootstrap == oldSelf.spec.bootstrap
+                || (has(oldSelf.status) && !has(oldSelf.status.clusterID) && has(oldSelf.status.conditions)
+                && oldSelf.status.conditions.exists(c, c.reason == 'RestoreFailed'))))
+              fieldPath: .spec.bootstrap
+              message: "bootstrap can't be changed unless the restore has failed: it only matters when the cluster is created"
             - rule: size(self.metadata.name) <= 40
               message: "metadata.name must be at most 40 characters: pod and DNS names are made from it"
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
@@ -76,10 +82,6 @@ spec:
             spec:
               type: object
               description: The cluster that you want. The operator makes the changes one at a time.
-              x-kubernetes-validations:
-                - rule: >-
-                    !has(self.bootstrap) || (has(oldSelf.bootstrap) && self.bootstrap == oldSelf.bootstrap)
-                  message: "bootstrap can't be changed: it only matters when the cluster is created"
               properties:
                 replicas:
                   type: integer
@@ -906,19 +908,296 @@ spec:
                         Who may connect to the metrics port, 2381, in the same form as allowedClients. It needs
                         allowedClients. The default is then nobody.
                       items: *network-peer
+                backup:
+                  type: object
+                  required: [target]
+                  description: >-
+                    Backups that run by themselves, in the pod NAME-archiver-0. By default, there are none. Removing this
+                    section, or the cluster, deletes no backup.
+                  properties:
+                    schedule:
+                      type: string
+                      maxLength: 100
+                      description: >-
+                        When to take a snapshot: five cron fields, or @hourly, @daily, @weekly or @monthly. The default is
+                        @daily, at midnight. The first snapshot is taken at once, and a missed one is made up once.
+                      x-kubernetes-validations: &cron
+                        - rule: >-
+                            self.matches('^@(hourly|daily|midnight|weekly|monthly)$')
+                            || self.matches(r'^((\*|\w+(-\w+)?)(/[1-9]\d?)?(,| +))+(\*|\w+(-\w+)?)(/[1-9]\d?)?$')
+                            && self.matches(r'^\S+( +\S+){4}$')
+                            && self.matches(r'(?i)^(\S+ +){0}((\*|\b[0-5]?\d\b)(/\d+)?[,-]?)+( |$)')
+                            && self.matches(r'(?i)^(\S+ +){1}((\*|\b([01]?\d|2[0-3])\b)(/\d+)?[,-]?)+( |$)')
+                            && self.matches(r'(?i)^(\S+ +){2}((\*|\b(0?[1-9]|[12]\d|3[01])\b)(/\d+)?[,-]?)+( |$)')
+                            && self.matches(r'(?i)^(\S+ +){3}((\*|\b(0?[1-9]|1[0-2]|jan|feb|ma[ry]|apr|ju[nl]|aug|sep|oct|nov|dec)\b)(/\d+)?[,-]?)+( |$)')
+                            && self.matches(r'(?i)^(\S+ +){4}((\*|\b([0-7]|sun|mon|tue|wed|thu|fri|sat)\b)(/\d+)?[,-]?)+( |$)')
+                          message: >-
+                            must be minute, hour, day of month, month and day of week, such as "0 3 * * *", or @hourly, @daily,
+                            @weekly or @monthly
+                        - rule: >-
+                            !self.matches(r'(?i)^\S+ +\S+ +(3[01] +(0?2|feb)|31 +(0?[469]|11|apr|jun|sep|nov)) ')
+                          message: that month has no such day
+                        - rule: >-
+                            self.findAll('[0-9]{1,2}-[0-9]{1,2}', 20).all(range, int(range.find('^[0-9]+')) <= int(range.find('[0-9]+$')))
+                          message: a range must begin with its lower end
+                        - rule: >-
+                            self.lowerAscii().findAll('[a-z]{3}-[a-z]{3}', 20).all(range,
+                            'jan feb mar apr may jun jul aug sep oct nov dec sun mon tue wed thu fri sat'.indexOf(range.find('^...'))
+                            <= 'jan feb mar apr may jun jul aug sep oct nov dec sun mon tue wed thu fri sat'.indexOf(range.find('...$')))
+                          message: a range must begin with its lower end; weeks begin on Sunday
+                    timeZone:
+                      type: string
+                      maxLength: 64
+                      description: Time zone of the schedules, such as Europe/Berlin. The default is UTC.
+                      x-kubernetes-validations:
+                        - rule: >-
+                            self.matches('^[A-Z][A-Za-z0-9_+/-]*$') && self != 'Local'
+                            && timestamp('2026-01-01T00:00:00Z').getHours(self) >= 0
+                          message: must be a time zone such as Europe/Berlin
+                    continuous:
+                      type: boolean
+                      description: >-
+                        Whether every change between the snapshots is archived too, so that any time or revision can be
+                        restored. The default is false.
+                    retention:
+                      type: object
+                      description: >-
+                        Which backups to keep. With both limits, a backup stays while either of them keeps it. By default,
+                        nothing is deleted.
+                      properties:
+                        count:
+                          type: integer
+                          format: int32
+                          minimum: 1
+                          description: Keep this many snapshots, and the changes since the oldest of them.
+                        days:
+                          type: integer
+                          format: int32
+                          minimum: 1
+                          description: Keep what is needed to go back this many days.
+                    proof:
+                      type: object
+                      description: A proof restores the latest backup beside the cluster, and compares its hash with the cluster's.
+                      properties:
+                        enabled:
+                          type: boolean
+                          description: Whether backups are proven. The default is true.
+                        schedule:
+                          type: string
+                          maxLength: 100
+                          description: When to prove, in the form of backup.schedule. The default is after each snapshot.
+                          x-kubernetes-validations: *cron
+                        storageClassName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Proofs restore on a volume of this class, with twice storage.size. By default, they use the
+                            disk of the pod's node.
+                    target:
+                      type: object
+                      description: >-
+                        Where to store the backups. They are in the folder NAMESPACE/NAME/CLUSTERID there. Set pvc, s3, gcs
+                        or azure.
+                      x-kubernetes-validations:
+                        - rule: "[has(self.pvc), has(self.s3), has(self.gcs), has(self.azure)].exists_one(x, x)"
+                          message: exactly one of pvc, s3, gcs and azure must be set
+                      properties:
+                        pvc: &pvcFolder
+                          type: object
+                          required: [claimName]
+                          description: A volume.
+                          properties:
+                            claimName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: Name of the PersistentVolumeClaim. It must exist.
+                            path:
+                              type: string
+                              maxLength: 256
+                              pattern: '^[A-Za-z0-9_.][A-Za-z0-9_./-]*$'
+                              description: Folder on the volume. The default is the top folder.
+                              x-kubernetes-validations:
+                                - rule: self.split('/').all(part, part != '..')
+                                  message: path must not contain '..'
+                        s3: &s3Folder
+                          type: object
+                          required: [bucket]
+                          description: A bucket in S3 or a compatible store.
+                          properties:
+                            bucket: {type: string, minLength: 1, maxLength: 255, description: Name of the bucket.}
+                            prefix: &prefix
+                              type: string
+                              maxLength: 512
+                              description: Folder in the bucket. The default is the top folder.
+                              x-kubernetes-validations:
+                                - rule: "!('/' + self + '/').contains('/../')"
+                                  message: must not contain '..'
+                            endpoint:
+                              type: string
+                              maxLength: 512
+                              pattern: '^https?://.+$'
+                              description: URL of the store. The default is Amazon S3.
+                            region:
+                              type: string
+                              maxLength: 64
+                              description: Region of the bucket. The default is us-east-1.
+                            credentialsSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without it,
+                                the pod's service account needs an AWS role.
+                            caSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                            addressingStyle:
+                              type: string
+                              enum: [Auto, Path, Virtual]
+                              default: Auto
+                              description: >-
+                                Whether the bucket's name is in the URL's path or in its host name (Virtual). With Auto,
+                                the default, the client chooses. Many S3-compatible stores need Path.
+                        gcs: &gcsFolder
+                          type: object
+                          required: [bucket]
+                          description: A bucket in Google Cloud Storage.
+                          properties:
+                            bucket: {type: string, minLength: 1, maxLength: 255, description: Name of the bucket.}
+                            prefix: *prefix
+                            endpoint:
+                              type: string
+                              maxLength: 512
+                              pattern: '^https?://.+$'
+                              description: URL of the store. The default is the cloud's own.
+                            credentialsSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret with the key GOOGLE_SERVICE_ACCOUNT_KEY. Without it, the pod's
+                                service account needs access.
+                            caSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                        azure: &azureFolder
+                          type: object
+                          required: [account, container]
+                          description: A container in Azure Blob Storage.
+                          properties:
+                            account:
+                              type: string
+                              pattern: '^[a-z0-9]{3,24}$'
+                              description: Name of the storage account.
+                            container: {type: string, minLength: 1, maxLength: 63, description: Name of the container.}
+                            prefix: *prefix
+                            endpoint:
+                              type: string
+                              maxLength: 512
+                              pattern: '^https?://.+$'
+                              description: URL of the store. The default is the cloud's own.
+                            credentialsSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret with the key AZURE_STORAGE_ACCOUNT_KEY. Without it, the pod's
+                                service account needs access.
+                            caSecretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose key ca.crt has the private CA of the store's certificate.
+                        encryption:
+                          type: object
+                          required: [secretName]
+                          description: Encrypts the backups with age. By default, they are not encrypted.
+                          properties:
+                            secretName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                Name of a Secret whose entry "key" has keys from age-keygen. Proofs need the secret key.
+                    resources:
+                      type: object
+                      description: Resources of the pod's container. By default, they follow from those of the members.
+                      properties:
+                        requests:
+                          type: object
+                          description: What the container needs.
+                          additionalProperties:
+                            x-kubernetes-int-or-string: true
+                            anyOf: [{type: integer}, {type: string}]
+                            pattern: '^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE]|[eE][0-9]+)?$'
+                        limits:
+                          type: object
+                          description: What the container may use at most.
+                          additionalProperties:
+                            x-kubernetes-int-or-string: true
+                            anyOf: [{type: integer}, {type: string}]
+                            pattern: '^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE]|[eE][0-9]+)?$'
+                    podTemplate:
+                      type: object
+                      description: Additions to the archiver's pod.
+                      properties:
+                        metadata:
+                          type: object
+                          description: Labels and annotations.
+                          properties:
+                            labels:
+                              type: object
+                              maxProperties: 64
+                              description: More labels for the pod.
+                              x-kubernetes-validations:
+                                - rule: self.all(key, !key.startsWith('kvcluster.dev/') && !key.startsWith('app.kubernetes.io/'))
+                                  message: the operator sets the labels kvcluster.dev/* and app.kubernetes.io/*
+                              additionalProperties: {type: string}
+                            annotations:
+                              type: object
+                              maxProperties: 64
+                              description: More annotations for the pod.
+                              x-kubernetes-validations:
+                                - rule: self.all(key, !key.startsWith('kvcluster.dev/'))
+                                  message: the operator sets the annotations kvcluster.dev/*
+                              additionalProperties: {type: string}
+                        spec:
+                          type: object
+                          description: Settings of the pod.
+                          properties:
+                            serviceAccountName:
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              description: >-
+                                The pod's service account, for example one with a role in the cloud. The default is
+                                the namespace's default.
                 bootstrap:
                   type: object
                   required: [restore]
                   description: >-
-                    What the cluster begins with. By default, it begins empty. You can't change this later, but you can
-                    remove it after the restore.
+                    What the cluster begins with. By default, it begins empty. You can change this only while the restore
+                    fails, and remove it after the restore.
                   properties:
                     restore:
                       type: object
-                      description: The snapshot that the cluster begins with. Set snapshotRef or source.
+                      description: The backup that the cluster begins with. Set snapshotRef, source or archive.
                       x-kubernetes-validations:
-                        - rule: has(self.snapshotRef) != has(self.source)
-                          message: exactly one of snapshotRef and source must be set
+                        - rule: "[has(self.snapshotRef), has(self.source), has(self.archive)].exists_one(x, x)"
+                          message: exactly one of snapshotRef and source must be set, or archive alone
+                        - rule: has(self.archive) || !(has(self.time) || has(self.revision))
+                          message: time and revision need archive
+                        - rule: "!(has(self.time) && has(self.revision))"
+                          message: set time or revision, not both
                       properties:
                         snapshotRef:
                           type: object
@@ -1064,6 +1343,51 @@ spec:
                                   maxLength: 253
                                   description: >-
                                     Name of a Secret whose entry "key" has a key from age-keygen.
+                        archive:
+                          type: object
+                          description: >-
+                            Backups that spec.backup or kvctl backup has made. Set pvc, s3, gcs or azure, and encryption, as in
+                            backup.target.
+                          x-kubernetes-validations:
+                            - rule: "[has(self.pvc), has(self.s3), has(self.gcs), has(self.azure)].exists_one(x, x)"
+                              message: exactly one of pvc, s3, gcs and azure must be set
+                          properties:
+                            folder:
+                              type: string
+                              minLength: 1
+                              maxLength: 512
+                              x-kubernetes-validations:
+                                - rule: "!('/' + self + '/').contains('/../')"
+                                  message: must not contain '..'
+                              description: >-
+                                NAMESPACE/NAME of the cluster that made the backups; the default is this cluster's. If several
+                                clusters had that name, add /CLUSTERID. For an archive of kvctl, name its folder.
+                            pvc: *pvcFolder
+                            s3: *s3Folder
+                            gcs: *gcsFolder
+                            azure: *azureFolder
+                            encryption:
+                              type: object
+                              required: [secretName]
+                              description: Needed if the backups are encrypted.
+                              properties:
+                                secretName:
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
+                                  description: Name of a Secret whose entry "key" has a key from age-keygen.
+                        time:
+                          type: string
+                          format: date-time
+                          pattern: '^.{10}T.+(Z|[+-][0-9]{2}:[0-9]{2})$'
+                          description: >-
+                            With archive: restore the state at this time, such as 2026-05-04T14:02:00Z. The default is the
+                            latest state.
+                        revision:
+                          type: integer
+                          format: int64
+                          minimum: 1
+                          description: "With archive: restore this revision, instead of a time."
                         bumpRevision:
                           type: integer
                           format: int64
@@ -1380,6 +1704,76 @@ spec:
                       type: string
                       description: UID of a PersistentVolumeClaim whose data must not be used again.
                     message: {type: string, description: Why the operator makes this change.}
+                backup:
+                  type: object
+                  description: >-
+                    The backups of spec.backup. The end of the window and the lag are updated once a minute, or every five
+                    minutes while nothing is written.
+                  properties:
+                    location:
+                      type: string
+                      description: Where the backups are, as a URL for kvctl backup.
+                    folder:
+                      type: string
+                      description: The value for bootstrap.restore.archive.folder.
+                    earliestTime:
+                      type: string
+                      format: date-time
+                      description: The earliest time that can be restored.
+                    earliestRevision:
+                      type: integer
+                      format: int64
+                      description: The earliest revision that can be restored.
+                    latestTime:
+                      type: string
+                      format: date-time
+                      description: The latest time that can be restored.
+                    latestRevision:
+                      type: integer
+                      format: int64
+                      description: The latest revision that can be restored.
+                    gaps:
+                      type: array
+                      description: The last ten periods in between that a continuous backup can't restore.
+                      items:
+                        type: object
+                        properties:
+                          from: {type: string, format: date-time, description: When the gap begins.}
+                          to: {type: string, format: date-time, description: When the gap ends.}
+                    lagSeconds:
+                      type: integer
+                      format: int64
+                      description: How far a continuous backup is behind the cluster.
+                    snapshots:
+                      type: integer
+                      format: int64
+                      description: Number of snapshots that are kept.
+                    lastSuccessTime:
+                      type: string
+                      format: date-time
+                      description: When the newest snapshot was taken.
+                    lastSuccessRevision:
+                      type: integer
+                      format: int64
+                      description: The revision of the newest snapshot.
+                    nextTime:
+                      type: string
+                      format: date-time
+                      description: When the next snapshot is due.
+                    lastProofTime:
+                      type: string
+                      format: date-time
+                      description: When a proof last succeeded.
+                    proofError:
+                      type: string
+                      description: Why the proof after that has failed.
+                    lastRequest:
+                      type: string
+                      description: The last value of the annotation kvcluster.dev/backup-now for which a snapshot was stored.
+                    checkTime:
+                      type: string
+                      format: date-time
+                      description: When these fields were updated.
                 conditions:
                   type: array
                   maxItems: 16

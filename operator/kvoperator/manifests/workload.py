@@ -405,6 +405,9 @@ def _restore_container(inputs: WorkloadInputs, storage: AgentStorage) -> Manifes
     ]
     if inputs.spec.restore is not None and inputs.spec.restore.bump_revision:
         args.append(f"--bump-revision={inputs.spec.restore.bump_revision}")
+    if inputs.spec.restore is not None and (archive := inputs.spec.restore.archive) is not None:
+        point = {"time": archive.time, "revision": archive.revision}
+        args += ["--archive", *(f"--{name}={value}" for name, value in point.items() if value is not None)]
     if inputs.restore_sha256:
         args.append(f"--sha256={inputs.restore_sha256}")
     return agent_container(

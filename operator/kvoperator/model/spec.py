@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from kvoperator.model.auth import read_login_secret, read_root_secret
+from kvoperator.model.backup import BackupSpec, read_backup
 from kvoperator.model.history import QuotaCompaction, read_quota_compaction
 from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
@@ -141,6 +142,7 @@ class ClusterSpec:
     root_secret: str | None = None
     """With managed authentication: the Secret with the password that root should have."""
     restore: RestoreSpec | None = None
+    backup: BackupSpec | None = None
     upgrade: UpgradeSpec = field(default_factory=UpgradeSpec)
     is_paused: bool = False
     is_hibernated: bool = False
@@ -197,6 +199,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         auth_secret=read_login_secret(reader.section("auth"), cluster),
         root_secret=read_root_secret(reader.section("auth"), cluster),
         restore=read_restore(reader.section("bootstrap")),
+        backup=_backup(reader.section("backup")) if reader.has("backup") else None,
         upgrade=read_upgrade_spec(reader.section("upgrade")),
         is_paused=reader.boolean("paused", False),
         is_hibernated=reader.boolean("hibernated", False),
@@ -204,6 +207,11 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         lost_node_timeout_s=_lost_node_timeout_s(repair),
         progress_deadline_s=_progress_deadline(reader),
     )
+
+
+def _backup(reader: Reader) -> BackupSpec:
+    pod = read_pod(reader.section("podTemplate"))
+    return read_backup(reader, pod.labels, pod.annotations, read_resources(reader.section("resources")))
 
 
 def _size(storage: Reader) -> str:

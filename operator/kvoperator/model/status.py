@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
+from typing import Any, Final
 
 from kvoperator.model.conditions import Condition, parse_conditions
 from kvoperator.model.names import ordinal_of
@@ -27,6 +28,9 @@ __all__ = [
     "parse_previous_status",
     "to_timestamp",
 ]
+
+_SECTIONS: Final = ("backup",)
+"""The objects in the status that a lane beside the serial one writes."""
 
 
 class OperationType(StrEnum):
@@ -89,6 +93,7 @@ class PreviousStatus:
     member_ids: Mapping[int, int | None] = field(default_factory=dict)
     """The member of each pod, by ordinal; None for a member whose ID is unknown."""
     conditions: tuple[Condition, ...] = ()
+    sections: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +133,7 @@ class ClusterStatus:
     operation: Operation | None = None
     operation_target: str = ""
     upgrade: Upgrade | None = None
+    sections: Mapping[str, Mapping[str, Any] | None] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, object]:
         status: dict[str, object] = {
@@ -155,7 +161,7 @@ class ClusterStatus:
             status["leader"] = {"member": self.leader[0], "term": self.leader[1]}
         if self.operation is not None:
             status["operation"] = _operation_to_json(self.operation, self.operation_target)
-        return status
+        return status | {name: dict(one) for name, one in self.sections.items() if one is not None}
 
 
 def to_timestamp(seconds: float) -> str:
@@ -209,6 +215,7 @@ def parse_previous_status(cluster: str, status: Mapping[str, object]) -> Previou
         upgrade=parse_upgrade(reader.section("upgrade")),
         member_ids=dict(sorted(member_ids.items())),
         conditions=parse_conditions(reader.values("conditions")),
+        sections={name: one for name in _SECTIONS if isinstance(one := status.get(name), Mapping)},
     )
 
 

@@ -179,10 +179,13 @@ def plan(
             if not is_futile:
                 changes.setdefault(lane, change)
             # The cluster is not as specified while another lane has work to do.
-            if shown.reason is Reason.RECONCILED and not (is_futile and change.is_optional):
+            if shown.reason is Reason.RECONCILED and not (
+                change.is_routine or (is_futile and change.is_optional)
+            ):
                 shown = wait(change.message or change.description)
     operation = before.operation if decision.operation is KEEP else decision.operation
     conditions = [one for proposal in proposals.values() for one in proposal.conditions]
+    sections = {name: one for proposal in proposals.values() for name, one in proposal.sections.items()}
     if decision.action is not None:
         is_brief = isinstance(decision.action, BriefAction)
     else:
@@ -193,7 +196,9 @@ def plan(
         changes=changes,
         admits_lanes=decision.admits_lanes,
         is_brief=is_brief and all(change.is_brief for change in changes.values()),
-        status=report(context, shown, operation, conditions),
+        status=replace(
+            report(context, shown, operation, conditions), sections={**before.sections, **sections}
+        ),
         reason=shown.reason,
         message=shown.message,
         requeue_after_s=min(
@@ -301,6 +306,8 @@ def _ip_families(observed: Observed) -> tuple[str, ...]:
 def _restore_source(spec: ClusterSpec, observed: Observed) -> tuple[VolumeFile | S3Object | None, str | None]:
     if spec.restore is None:
         return None, None
+    if spec.restore.archive is not None:
+        return spec.restore.archive.place(observed.namespace, observed.name), None
     if spec.restore.source is not None:
         return spec.restore.source, spec.restore.sha256
     found = observed.snapshot_source
