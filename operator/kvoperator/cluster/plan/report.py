@@ -152,6 +152,7 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         version=_version(observed),
         images=status.images,
         upgrade=status.upgrade,
+        sections=status.sections,
         operation=operation,
         operation_target=names.pod_name(observed.name, operation.ordinal) if operation is not None else "",
     )
