@@ -31,6 +31,8 @@ from kvoperator.clients.kube import (
 from kvoperator.model import auth, names
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
+from kvtest.operator.archiver import BACKUP, POD
+from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
@@ -348,6 +350,21 @@ class Administrator:
         set_secret(world, name, {"password": str(self.random.random())})
         return f"changes the password in Secret {name}"
 
+    # -- backups ---------------------------------------------------------------
+
+    def _change_backups(self) -> str:
+        world, pod = self.world, self.world.kube.find(PODS, NAMESPACE, POD)
+        if type(world.kube) is not FakeKube:
+            return ""  # only the simulated controllers know the archiver's pod
+        if pod is not None and self.random.random() < 0.3:
+            world.kube.mark_deleted(PODS, pod)
+            return "deletes the archiver's pod"
+        if pod is not None and self.random.random() < 0.3:
+            world.archiver.ask_for_snapshot(world, str(world.now_s))
+            return "asks for a backup"
+        world.change_spec({"backup": self.random.choice([BACKUP, {**BACKUP, "schedule": "@hourly"}, None])})
+        return "changes spec.backup"
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -385,6 +402,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "change users": Administrator._change_users,
     "change a password": Administrator._change_secret,
     "change TLS": lambda administrator: change_tls(administrator.world),
+    "change backups": Administrator._change_backups,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
@@ -420,12 +438,12 @@ async def _spend_day(world: World, steps: int) -> None:
             world.set_replicas(world.random.choice([1, 3, 5]))
     await recover(administrator)
     for _ in range(30):
-        if not unmet_promise(world):
+        if not (problem := unmet_promise(world) or world.archiver.unmet_promise(world)):
             return
         world.now_s += 5
         world.run_controllers()
         await world.operator_pass()
-    raise InvariantError(unmet_promise(world))
+    raise InvariantError(problem)
 
 
 async def recover(administrator: Administrator) -> None:

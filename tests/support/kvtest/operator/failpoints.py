@@ -37,6 +37,7 @@ from kvoperator.model import names
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
+from kvtest.operator.archiver import BACKUP
 from kvtest.operator.copies import become_copy
 from kvtest.operator.tls import own_secrets, run_cert_manager
 from kvtest.operator.world import (
@@ -563,6 +564,25 @@ async def _life_of_user(world: FailpointWorld) -> None:
     _require(left == ["root"], f"left after the deletion: {left}")
 
 
+async def _until_backed_up(world: FailpointWorld) -> None:
+    for _ in range(MAX_PASSES):
+        await world.turn()
+        if world.is_settled() and not world.archiver.unmet_promise(world):
+            return
+    raise InvariantError(world.archiver.unmet_promise(world) or f"not settled: {world.describe()}")
+
+
+async def _life_of_backups(world: FailpointWorld) -> None:
+    await _until_backed_up(world)
+    world.archiver.ask_for_snapshot(world, "now")
+    await _until_backed_up(world)
+    for backup in ({**BACKUP, "schedule": "@hourly"}, None):
+        world.change_spec({"backup": backup})
+        await _until_backed_up(world)
+    counts = world.archiver.starts, [len(one) for one in world.archiver.snapshots_ms.values()]
+    _require(counts == (2, [2]), f"starts of the archiver, and its snapshots: {counts}")
+
+
 _MANAGED_AUTH: Final = {"auth": {"managed": True}}
 _FROM_SNAPSHOT: Final = {"bootstrap": {"restore": {"snapshotRef": {"name": SNAPSHOT}}}}
 _DELETE_VOLUMES: Final = {"storage": {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}}
@@ -709,6 +729,21 @@ OPERATIONS: Final = (
         replicas=3,
         spec=_MANAGED_AUTH,
         run=_life_of_user,
+    ),
+    Operation(
+        name="backups: turn on, ask for one, change, turn off",
+        begin=_changed({"backup": BACKUP}),
+        replicas_before=1,
+        replicas=1,
+        run=_life_of_backups,
+    ),
+    Operation(
+        name="backups: create from an archive",
+        begin=_nothing,
+        replicas_before=0,
+        replicas=1,
+        spec={"backup": BACKUP, "bootstrap": {"restore": {"archive": BACKUP["target"]}}},
+        run=_until_backed_up,
     ),
     Operation(name="take a snapshot", begin=_ask_for_snapshot, replicas=3, run=_take_snapshot),
     Operation(

@@ -46,6 +46,7 @@ from kvoperator.errors import (
 )
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
+from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.spec import ClusterSpec
@@ -53,6 +54,7 @@ from kvoperator.model.status import Images, to_timestamp
 from kvoperator.user.reconcile import UserReconciler
 from kvoperator.user.status import USERS
 from kvtest.operator.accounts import Accounts, simulated_accounts
+from kvtest.operator.archiver import WORKLOAD, SimulatedArchiver
 from kvtest.operator.fake_kube import FakeKube
 
 __all__ = ["InvariantError", "OperatorCrashError", "World", "on_lost_node"]
@@ -155,6 +157,7 @@ class World:
         self.kube = make_kube(self.clock)
         self.cluster: Cluster | None = None
         self.accounts = Accounts()
+        self.archiver = SimulatedArchiver()
         self.disks: dict[str, Disk | None] = {}
         self.processes: dict[str, Process] = {}
         """The running members, by pod uid."""
@@ -211,6 +214,9 @@ class World:
                 raise MemberError(f"Secret {spec.auth_secret} does not exist")
             return FakeMembers(self, Credentials("root", content["password"].decode()))
 
+        async def ask_archiver(_address: str) -> ArchiverReport:
+            return self.archiver.report(self)
+
         watched = {type_: labels for lane in all_lanes().values() for type_, labels in lane.watched.items()}
         watched[USERS] = {}
         self.cache = Cache(self.kube, watched=watched, on_change=self.object_changed, clock=self.clock)
@@ -223,6 +229,7 @@ class World:
                 guard=AlwaysLeading(),
                 default_images=Images(node=self.default_image, agent="operator:1"),
                 clock=self.clock,
+                ask_archiver=ask_archiver,
             )
         )
         self.users = UserReconciler(self.reconciler.tools)
@@ -324,6 +331,8 @@ class World:
         return sum(one in healthy for one in voters) >= len(voters) // 2 + 1
 
     def _check_write(self, verb: str, plural: str, obj: Manifest | None) -> None:
+        if (obj or {}).get("metadata", {}).get("name", "").startswith(WORKLOAD):
+            return
         if verb == "delete" and plural == "persistentvolumeclaims" and obj is not None:
             self._check_volume(obj, "is deleted")
         if verb == "apply" and plural == "statefulsets" and obj is not None:
@@ -906,6 +915,7 @@ class World:
             if live is not None:
                 self.run_kubelet(live)
         self.elect()
+        self.archiver.run(self)
 
     async def step(self) -> None:
         """Do one random thing."""
