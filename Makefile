@@ -177,6 +177,19 @@ reference: $(VENV)/.installed ## write docs/reference from the code, and record 
 pictures: $(VENV)/.installed ## draw docs/pictures from what kvnode and kvctl print in a terminal
 	PYTHONPATH=node:tests/support $(BIN)/python docs/tools/pictures.py
 
+RELEASE := PYTHONPATH=tests/support $(BIN)/python -m kvtest.distribution
+release: $(VENV)/.members ## build packages, images, charts and the plugin into dist/; REGISTRY=HOST/PATH, PARTS='packages charts'
+	@$(RELEASE) build
+
+publish: $(VENV)/.members ## push the images and charts in dist/ to a registry; REGISTRY=HOST/PATH
+	@$(RELEASE) publish
+
+release-programs: $(VENV)/.members ## install helm, oras, syft, actionlint and docker-compose with micromamba
+	@$(RELEASE) programs
+
+local-cluster: ## build the images, and run the operator and three members on the kind, k3d or minikube of kubectl's context
+	@docs/tools/local-cluster
+
 LOCK := $(BIN)/uv pip compile pyproject.toml --universal --python-version 3.11 --upgrade --generate-hashes \
   --no-annotate --no-header --no-emit-index-url --quiet
 lock: $(VENV)/.tools ## lock the newest versions of all dependencies by hash
@@ -185,6 +198,7 @@ lock: $(VENV)/.tools ## lock the newest versions of all dependencies by hash
 	$(LOCK) --extra operator --extra dev --output-file tests/requirements.txt
 	$(LOCK) --extra tools --constraint tests/requirements.txt --output-file tests/tools.txt
 	$(LOCK) --extra docs --constraint tests/requirements.txt --output-file docs/requirements.txt
+	$(LOCK) --extra release --constraint tests/requirements.txt --output-file tests/distribution/tools.txt
 	@for python in 3.11 3.12 3.13 3.14; do for processor in x86_64 aarch64; do for file in */requirements.txt tests/tools.txt; do \
 	  $(BIN)/uv pip compile --quiet --no-deps --only-binary=:all: --python-version $$python \
 	    --python-platform $$processor-manylinux_2_28 --output-file /dev/null $$file || exit 1; done; done; done # checks that all have wheels
