@@ -126,12 +126,15 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 
 @contextlib.contextmanager
-def running_api_server(store: Sequence[str] = (), flags: Sequence[str] = ()) -> Iterator[ApiServer]:
+def running_api_server(
+    store: Sequence[str] = (), flags: Sequence[str] = (), *, like: ApiServer | None = None
+) -> Iterator[ApiServer]:
     """Start kube-apiserver in its own directory. Stop it and delete everything at the end.
 
     Args:
         store: Client URLs of the store to use. If empty, an etcd is started and stopped too.
         flags: Further flags of the API server.
+        like: A server whose token and certificate this one gets, to take over its clients.
     """
     directory = Path(tempfile.mkdtemp(prefix="kvcluster-apiserver-"))
     with contextlib.ExitStack() as stack:
@@ -150,7 +153,9 @@ def running_api_server(store: Sequence[str] = (), flags: Sequence[str] = ()) -> 
             store, etcd = _start_etcd(directory, start)
             processes.append(etcd)
         private, public = _write_service_account_keys(directory)
-        token = secrets.token_hex(16)
+        token = secrets.token_hex(16) if like is None else like.token
+        if like is not None:
+            shutil.copytree(like.ca_file.parent, directory / "pki")
         (directory / "tokens.csv").write_text(f'{token},test,test,"system:masters"\n')
         server = start(
             str(BINARIES / "kube-apiserver"),
