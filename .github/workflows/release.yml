@@ -1,0 +1,122 @@
+# Builds, signs and publishes the release of a tag. docs/releasing.md lists what the repository must have set.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  TAG: ${{ github.ref_name }} # `make release` refuses a tag that is not the version
+  REGISTRY: ${{ vars.REGISTRY }}
+  DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
+
+jobs:
+  settings:
+    runs-on: ubuntu-24.04
+    steps:
+      - run: ': "${REGISTRY:?set this variable of the repository to HOST/PATH}"'
+
+  test:
+    needs: settings
+    uses: ./.github/workflows/test.yml
+
+  # Each processor builds its own files, because compiling under emulation is very slow.
+  programs:
+    needs: settings
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    container: python:3.11-bookworm # the plugin runs where glibc is at least as new as here
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --system --add safe.directory "$PWD"
+      - run: make release PARTS='wheels plugin'
+      - uses: actions/upload-artifact@v4
+        with:
+          name: part-programs-${{ matrix.runner }}
+          path: |
+            dist
+            !dist/SHA256SUMS
+
+  images:
+    needs: settings
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make release PARTS=images ARCHITECTURES=${{ matrix.architecture }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: part-images-${{ matrix.architecture }}
+          path: dist/*.oci.tar
+
+  publish:
+    needs: [test, programs, images]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+      id-token: write # cosign signs with this workflow's identity, so there is no key to keep
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: sigstore/cosign-installer@v3
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: part-*
+          merge-multiple: true
+          path: dist
+      - run: make release-programs release PARTS='packages charts krew sboms'
+      - name: Log in to the registry
+        env:
+          USER_NAME: ${{ secrets.REGISTRY_USER || github.actor }}
+          # The workflow's own token must not go to another registry than GitHub's.
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD || (vars.REGISTRY_IS_GITHUB == 'true' && github.token) || '' }}
+        run: printenv PASSWORD | docker login --username "$USER_NAME" --password-stdin "${REGISTRY%%/*}"
+      - name: Push and sign images and charts
+        run: |
+          make --silent publish > "$RUNNER_TEMP/pushed"
+          xargs -n 1 cosign sign --yes --recursive < "$RUNNER_TEMP/pushed"
+      - name: Sign the checksums
+        run: cosign sign-blob --yes --bundle dist/SHA256SUMS.bundle dist/SHA256SUMS
+      - name: Publish the files
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$TAG" --verify-tag --notes "CHANGELOG.md lists the changes." dist/*
+      - uses: actions/upload-artifact@v4
+        with:
+          name: pypi
+          path: |
+            dist/*.whl
+            dist/kvcluster*.tar.gz
+
+  pypi:
+    needs: publish
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    runs-on: ubuntu-24.04
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: pypi
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1

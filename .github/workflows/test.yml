@@ -1,0 +1,51 @@
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call: # the release waits for these tests
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    name: make check, Python ${{ matrix.python }}, ${{ matrix.runner }}
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+        runner: [ubuntu-24.04]
+        include:
+          - {python: "3.11", runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make check
+
+  all:
+    name: .ci/run
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # .ci/run needs root on Debian. The lab makes network namespaces, and its overlays can't lie on the container's own.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes: [/var/tmp, /var/lib/containers]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: |
+          git config --system --add safe.directory "$PWD"
+          apt-get update -qq
+          apt-get install -y -qq python3-venv python3-dev
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run

@@ -1,0 +1,57 @@
+"""Fixtures of the tests of what `make release` builds."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from kvtest.distribution.__main__ import main
+from kvtest.distribution.release import own_architecture
+from kvtest.distribution.tools import find
+from kvtest.documents import ROOT
+from kvtest.operator.apiserver import ApiServer, binaries_present, running_api_server
+
+
+@pytest.fixture(autouse=True)
+def _no_settings_of_the_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = "PARTS TAG REGISTRY DOWNLOAD_URL ARCHITECTURES PYTHONS UNCOMPILED"
+    for name in (*names.split(), "NODE_IMAGE", "OPERATOR_IMAGE", "NAMESPACE"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.fixture(scope="session")
+def need() -> Callable[[str], str]:
+    """Returns the path of a program, or skips the test."""
+
+    def path(name: str) -> str:
+        return find(name) or pytest.skip(f"{name} is missing: see `make release-programs`")
+
+    return path
+
+
+@pytest.fixture(scope="module")
+def empty_kubernetes() -> Iterator[ApiServer]:
+    """A kube-apiserver without the CRDs."""
+    if not binaries_present():
+        pytest.skip("no kube-apiserver and etcd in $KUBE_DIR/bin")
+    with running_api_server() as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def whole_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A release for this processor and Python, on the lab's base images, or the one in KVTEST_DIST."""
+    if "KVTEST_DIST" in os.environ:
+        return Path(os.environ["KVTEST_DIST"]).resolve()
+    dist = tmp_path_factory.mktemp("dist")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(
+            "BUILD_FLAGS", subprocess.check_output([ROOT / "tests/kube/kube", "build-flags"], text=True)
+        )
+        patch.setenv("ARCHITECTURES", own_architecture())
+        patch.setenv("PYTHONS", sys.executable)
+        patch.delenv("PARTS", raising=False)
+        main(["build"], dist)
+    return dist

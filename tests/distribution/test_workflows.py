@@ -1,0 +1,25 @@
+"""GitHub's workflows are valid, and call the Makefile as it is."""
+
+import re
+from collections.abc import Callable
+
+from kvtest.distribution.__main__ import PARTS
+from kvtest.distribution.tools import run
+from kvtest.documents import ROOT
+
+WORKFLOWS = ROOT / ".github/workflows"
+
+
+def test_actionlint_accepts_the_workflows(need: Callable[[str], str]) -> None:
+    run(
+        need("actionlint"),
+        "-shellcheck",
+        need("shellcheck"),
+        WORKFLOWS / "release.yml",
+        WORKFLOWS / "test.yml",
+    )
+
+
+def test_the_release_workflow_builds_every_part_once() -> None:
+    lists = re.findall(r"PARTS=('[^']*'|\w+)", (WORKFLOWS / "release.yml").read_text())
+    assert sorted(part for each in lists for part in each.strip("'").split()) == sorted(PARTS)
