@@ -1,0 +1,29 @@
+"""The wheel holds all that the checkout has."""
+
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+from kvtest.distribution.tools import run
+from kvtest.distribution.wheels import NO_COMPILER, copy_sources
+
+PACKAGES = ("node/kvnode", "node/kvclient", "operator/kvoperator")
+
+
+@pytest.mark.slow
+def test_the_wheel_has_every_module_and_static_file(tmp_path: Path) -> None:
+    """A checkout runs without an __init__.py or an entry in package-data, but a wheel then lacks files."""
+    sources = copy_sources(tmp_path / "sources")
+    expected = {
+        str(file.relative_to((sources / package).parent))
+        for package in PACKAGES
+        for file in (sources / package).rglob("*")
+        if file.is_file() and file.suffix != ".md"
+    }
+    offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir")
+    run(sys.executable, "-m", "pip", "wheel", *offline, "--wheel-dir", tmp_path, sources, **NO_COMPILER)
+    (wheel,) = tmp_path.glob("kvcluster-*-py3-none-any.whl")
+    with zipfile.ZipFile(wheel) as opened:
+        assert "kvnode/py.typed" in expected
+        assert expected - set(opened.namelist()) == set()
