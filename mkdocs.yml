@@ -44,6 +44,7 @@ nav:
       - Install and upgrade: docs/guides/install-and-upgrade.md
       - Back up and restore: docs/guides/back-up-and-restore.md
       - Continuous backups: docs/guides/continuous-backups.md
+      - From etcd and back: docs/guides/from-etcd-and-back.md
       - TLS: docs/guides/tls-and-users.md
       - Users: docs/guides/users.md
       - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md

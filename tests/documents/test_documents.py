@@ -59,6 +59,8 @@ NOT_RUN = {
     "kubectl exec demo-0 -- kvctl put hello world": "it needs the cluster of the previous block",
     **dict.fromkeys(ON_KUBERNETES, "it needs Kubernetes with the operator"),
 }
+#: Documents whose commands need other servers, and the tests that run them.
+RUN_ELSEWHERE = {"docs/guides/from-etcd-and-back.md": "tests/etcd_files/test_instructions.py"}
 COMMANDS = blocks("sh", "python")
 
 
@@ -67,7 +69,7 @@ def first_line(block: Block) -> str:
 
 
 def is_run(block: Block) -> bool:
-    return first_line(block) not in NOT_RUN
+    return first_line(block) not in NOT_RUN and block.document not in RUN_ELSEWHERE
 
 
 @contextlib.contextmanager

@@ -1,8 +1,8 @@
 """`kvoperator agent restore`: make the first member's data directory from a snapshot or an archive.
 
 An init container runs this whenever the first member's pod starts. If the data directory already has content,
-it stays unchanged. A new directory appears under its final name only when it is complete. The volume needs no
-room for a copy of the snapshot, which is read twice where it is stored.
+it stays unchanged. A new directory appears under its final name only when it is complete. A snapshot in our
+format is read twice where it is stored. Only for one of etcd does the volume need room for a copy.
 """
 
 import hashlib
