@@ -1,0 +1,89 @@
+"""Asks the members how following goes, and asks them to switch."""
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final, Protocol
+
+from kvclient import KvClientError
+from kvclient.aio import Client
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+
+from kvoperator.errors import MemberError, MemberRefusedError
+from kvoperator.model.follow import FollowReport, Stage
+
+__all__ = ["FollowingApi", "following_of"]
+
+_OPERATOR: Final = 0x6B766F70
+"""The upper half of the ID of each switch that an operator asks for. It withdraws only those."""
+_TIMEOUT_S: Final = 8.0
+"""The other lanes of the pass wait for so long at most."""
+
+
+class FollowingApi(Protocol):
+    """Tests implement it with a fake cluster. Every method can raise a MemberError, and may be repeated."""
+
+    async def report(self) -> FollowReport: ...
+
+    async def ask_switch(self, *, skips_hash: bool) -> None:
+        """Return at once. The follower does the work."""
+        ...
+
+    async def withdraw_switch(self, switch_id: int, why: str) -> None: ...
+
+    async def force_switch(self) -> None: ...
+
+
+@asynccontextmanager
+async def following_of(client: Client) -> AsyncIterator[FollowingApi]:
+    """`FollowingApi` over gRPC. It closes the client at the end."""
+    async with client:
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                yield _Following(client)
+        except FollowError as error:
+            raise MemberRefusedError(str(error)) from error
+        except (KvClientError, TimeoutError) as error:
+            raise MemberError(str(error) or f"no answer within {_TIMEOUT_S:.0f} s") from error
+
+
+class _Following:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def report(self) -> FollowReport:
+        try:
+            found = await control.status(self._client)
+        except FollowError:
+            return FollowReport(stage=Stage.UNSUPPORTED)
+        state = found.state
+        return FollowReport(
+            stage=Stage[FollowState.Phase.Name(state.phase)],
+            revision=found.header.revision,
+            source_revision=found.source_revision,
+            lag_s=found.lag_s,
+            is_auth_enabled=found.is_auth_enabled,
+            has_follower=found.has_follower,
+            problem=found.problem,
+            is_own_switch=state.switch_id >> 32 == _OPERATOR,
+            switch_id=state.switch_id,
+            refusal=state.refusal,
+            switched_revision=state.switched_revision,
+            was_forced=state.was_forced,
+            pause_ms=state.pause_ms,
+        )
+
+    async def ask_switch(self, *, skips_hash: bool) -> None:
+        switch_id = _OPERATOR << 32 | secrets.randbits(32)
+        request = FollowRequest(step=FollowRequest.ASK_SWITCH, switch_id=switch_id, skips_hash=skips_hash)
+        await control.step(self._client, request)
+
+    async def withdraw_switch(self, switch_id: int, why: str) -> None:
+        request = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=switch_id, text=why)
+        await control.step(self._client, request)
+
+    async def force_switch(self) -> None:
+        await control.force_switch(self._client)

@@ -1,0 +1,156 @@
+"""The entry of this lane in the table. It makes no request for a cluster that follows nothing."""
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
+from math import inf
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.events import Event
+from kvoperator.clients.following import FollowingApi
+from kvoperator.clients.kube import PODS, SECRETS, STATEFUL_SETS, resource_of
+from kvoperator.clients.objects import has_silent_node
+from kvoperator.clients.warning_events import latest_warnings
+from kvoperator.cluster.lanes.follow import plan
+from kvoperator.cluster.lanes.follow.report import FollowCondition, show
+from kvoperator.cluster.lanes.single_pod import Apply, Delete, container_in
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.errors import KubeError, KubeRefusedError, MemberError
+from kvoperator.manifests.credentials import content_of
+from kvoperator.manifests.follower import TLS_OPTIONS
+from kvoperator.manifests.metadata import short_hash
+from kvoperator.model import names
+from kvoperator.model.auth import ROOT
+from kvoperator.model.follow import FOLLOWER_CONTAINER, FollowReason, FollowReport, FollowSpec, follower_name
+
+__all__ = ["LANE"]
+
+_LOOK_AGAIN_S: Final[dict[str, float]] = {
+    FollowReason.SWITCHING: 0.5,
+    FollowReason.PENDING: 1.0,
+    FollowReason.FILLING: 2.0,
+    FollowReason.FOLLOWING: 5.0,
+    FollowReason.INTERRUPTED: 5.0,
+    FollowReason.LAGGING: 5.0,
+}
+"""No watch reports the progress, or the loss of the source."""
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
+    old = next((one for one in context.observed.status.conditions if one.type in LANE.conditions), None)
+    if context.spec.follow is None and old is None:
+        return Proposal()
+    if old is not None and old.reason in (FollowReason.FOLLOWER_FAILED, FollowReason.INTERRUPTED):
+        tools.cache.forget_secrets(context.observed.namespace)  # the user may be correcting one
+    found = await _observe(context, tools)
+    shown = show(context, found)
+    return Proposal(
+        changes=tuple(plan.changes(context, found)),
+        conditions=() if shown.condition is None else (shown.condition,),
+        sections={"follow": shown.status},
+        requeue_after_s=inf if shown.condition is None else _LOOK_AGAIN_S.get(shown.condition.reason, inf),
+    )
+
+
+async def _observe(context: Context, tools: Tools) -> plan.Found:
+    found, follow = plan.Found(report=await _ask_members(context, tools)), context.spec.follow
+    if plan.is_promoted(context, found.report):
+        # `get` would keep asking the API server for an object that is gone.
+        name, namespace = follower_name(context.observed.name), context.observed.namespace
+        listed = await tools.cache.list(STATEFUL_SETS, namespace)
+        own = (one for one in listed if one["metadata"]["name"] == name and plan.is_own(context, one))
+        return replace(found, workload=next(own, None))
+    found = await _with_pod(found, context, tools)
+    return found if follow is None else await _with_secrets(found, follow, context, tools)
+
+
+async def _following(context: Context, tools: Tools) -> AbstractAsyncContextManager[FollowingApi]:
+    """The leader comes first: a member that has just restarted may not have the follower's stream yet."""
+    observed, view = context.observed, context.view
+    voters = [ordinal for ordinal, status in observed.statuses.items() if status.is_linearizable]
+    if view.membership is None or observed.status.cluster_id is None or not voters:
+        raise MemberError("no quorum of members answers")
+    voters.sort(key=lambda ordinal: ordinal != view.ordinal(view.leader_id))
+    members, has_tls = await tools.connect(observed.namespace, context.spec), context.spec.has_tls
+    return members.following(
+        [names.client_url(observed.name, observed.namespace, voters[0], has_tls=has_tls)]
+    )
+
+
+async def _ask_members(context: Context, tools: Tools) -> FollowReport | None:
+    if not context.spec.is_hibernated:
+        with suppress(MemberError):
+            async with await _following(context, tools) as following:
+                return await following.report()
+    return None
+
+
+async def _with_pod(found: plan.Found, context: Context, tools: Tools) -> plan.Found:
+    cache, namespace, name = tools.cache, context.observed.namespace, follower_name(context.observed.name)
+    workload = await cache.get(STATEFUL_SETS, namespace, name)
+    if workload is None or not plan.is_own(context, workload) or not workload["spec"]["replicas"]:
+        return replace(found, workload=workload)
+    pod = await cache.get(PODS, namespace, f"{name}-0")
+    found = replace(found, workload=workload, pod=pod, is_node_lost=pod is not None and has_silent_node(pod))
+    if "running" not in (container_in(pod, FOLLOWER_CONTAINER).get("state") or {}):
+        # Only Events say why a pod can't be created, or can't mount a volume.
+        with suppress(KubeError):
+            warnings = await latest_warnings(cache, namespace, context.now_s - 30 * START_S)
+            return replace(found, warning=warnings.get((pod or workload)["metadata"]["uid"], ""))
+    return found
+
+
+async def _with_secrets(found: plan.Found, follow: FollowSpec, context: Context, tools: Tools) -> plan.Found:
+    """Without the right to read a Secret, assume the best. The pod's state then shows what is wrong."""
+    namespace, problems = context.observed.namespace, list[str]()
+    keys, login = tuple(TLS_OPTIONS), None
+    if (name := follow.tls_secret) is not None:
+        with suppress(KubeRefusedError):
+            secret = await tools.cache.get(SECRETS, namespace, name)
+            keys = tuple(key for key in TLS_OPTIONS if content_of(secret).get(key))
+            if secret is None:
+                problems.append(f"Secret {name} (spec.follow.tls) does not exist")
+            elif not keys or ("tls.crt" in keys) != ("tls.key" in keys):
+                problems.append(f"Secret {name} needs ca.crt, or both tls.crt and tls.key, or all three")
+    if (name := follow.auth_secret) is not None:
+        with suppress(KubeRefusedError):
+            secret = await tools.cache.get(SECRETS, namespace, name)
+            user, password = (content_of(secret).get(key) for key in ("username", "password"))
+            if secret is None:
+                problems.append(f"Secret {name} (spec.follow.auth) does not exist")
+            elif not (user and password):
+                problems.append(f"Secret {name} needs the keys username and password")
+            elif context.spec.root_secret is not None and user != ROOT.encode():
+                problems.append(f"with spec.auth.managed, the username in Secret {name} must be root")
+            else:
+                # With the uid, nobody who only reads pods can use the hash to guess the password.
+                login = [secret["metadata"]["uid"], user, password]
+    return replace(
+        found, source_tls_keys=keys, secrets_hash=short_hash(login), secret_problem="; ".join(problems)
+    )
+
+
+async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[Event]:
+    if isinstance(action, Apply):
+        await tools.cache.apply(action.manifest, resource_version=action.version)
+        return []
+    if isinstance(action, Delete):
+        resource, grace_s = resource_of({"kind": action.kind}), 0 if action.is_forced else None
+        await tools.cache.delete(
+            resource, context.observed.namespace, action.name, uid=action.uid, grace_s=grace_s
+        )
+        return []
+    async with await _following(context, tools) as following:
+        if isinstance(action, plan.AskSwitch):
+            await following.ask_switch(skips_hash=action.skips_hash)
+        elif isinstance(action, plan.WithdrawSwitch):
+            await following.withdraw_switch(action.switch_id, "spec.follow.promote was removed")
+        else:
+            await following.force_switch()
+    return []
+
+
+LANE: Final[Lane[plan.Action]] = Lane(propose_live=_propose, act=_act, conditions=tuple(FollowCondition))

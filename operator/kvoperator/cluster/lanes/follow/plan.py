@@ -1,0 +1,184 @@
+"""Keeps the follower's pod as the spec asks, and decides when to ask the members to switch."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from kvoperator.cluster.lanes import single_pod
+from kvoperator.cluster.lanes.single_pod import Apply, Delete
+from kvoperator.cluster.plan.changes import Change
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.manifests.follower import Follower, selector_labels
+from kvoperator.manifests.images import node_image
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.model.follow import FollowReport, FollowSpec, Phase, Promotion, Stage
+
+__all__ = [
+    "MAX_LAG_S",
+    "Action",
+    "AskSwitch",
+    "ForceSwitch",
+    "Found",
+    "WithdrawSwitch",
+    "changes",
+    "is_own",
+    "is_promoted",
+    "is_refused",
+    "is_too_early",
+    "status_before",
+]
+
+MAX_LAG_S: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class AskSwitch:
+    skips_hash: bool
+
+
+@dataclass(frozen=True, slots=True)
+class WithdrawSwitch:
+    switch_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class ForceSwitch:
+    pass
+
+
+Action = Apply | Delete | AskSwitch | WithdrawSwitch | ForceSwitch
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Found:
+    report: FollowReport | None = None
+    """None if the members don't answer."""
+    workload: Manifest | None = None
+    pod: Manifest | None = None
+    is_node_lost: bool = False
+    warning: str = ""
+    """What Kubernetes says about a follower that doesn't run."""
+    source_tls_keys: tuple[str, ...] = ()
+    secrets_hash: str = ""
+    secret_problem: str = ""
+
+
+def is_own(context: Context, obj: Manifest) -> bool:
+    return single_pod.is_own(obj, context.observed.uid, selector_labels(context.observed.name))
+
+
+def status_before(context: Context) -> Mapping[str, Any]:
+    return context.observed.status.sections.get("follow") or {}
+
+
+def is_promoted(context: Context, report: FollowReport | None) -> bool:
+    """The members know best: a recovery from one that was behind can take a promotion back."""
+    if report is None:
+        return status_before(context).get("phase") == Phase.PROMOTED
+    return report.stage is Stage.SWITCHED
+
+
+def is_too_early(follow: FollowSpec, found: Found) -> bool:
+    """Whether a new cluster was made from the manifest of one that has taken over already.
+
+    It would copy a source that is out of date, or stop one that is in use again.
+    """
+    is_new = found.report is not None and found.report.stage is Stage.NONE and found.workload is None
+    return is_new and follow.promote is not None
+
+
+def is_refused(context: Context, report: FollowReport) -> bool:
+    """Whether the switch was refused, and the spec hasn't changed since.
+
+    Each try reads all data on both sides and may hold writes, so the operator repeats none by itself.
+    """
+    before, generation = status_before(context), context.observed.generation
+    if report.switch_id or not report.refusal:
+        return False
+    return before.get("switchGeneration") == generation
+
+
+def changes(context: Context, found: Found) -> Iterator[Change[Action]]:
+    """The most urgent first."""
+    follow, report, workload = context.spec.follow, found.report, found.workload
+    if workload is not None and not is_own(context, workload):
+        workload = None
+    if why := _why_needless(context, report):
+        yield from single_pod.deletion(workload, why) if workload is not None else ()
+    elif follow is not None:
+        yield from _of_switch(context, follow, report) if report is not None else ()
+        if workload is not None or (found.workload is None and _may_start(context, follow, found)):
+            yield from _of_follower(context, follow, found)
+
+
+def _why_needless(context: Context, report: FollowReport | None) -> str:
+    """A follower stays if `spec.follow` is removed too early: clients may write through it."""
+    if is_promoted(context, report):
+        return "the cluster was promoted"
+    if report is None:
+        return ""
+    if report.stage is Stage.UNSUPPORTED or report.has_own_data:
+        return "the cluster can't follow"
+    return "spec.follow was removed" if context.spec.follow is None and report.stage is Stage.NONE else ""
+
+
+def _may_start(context: Context, follow: FollowSpec, found: Found) -> bool:
+    if found.report is None or is_too_early(follow, found):
+        return False
+    # Members join an empty cluster at once. During the fill, each would need a copy of the data.
+    return found.report.stage is not Stage.NONE or len(context.view.voter_ids) >= context.spec.replicas
+
+
+def _of_switch(context: Context, follow: FollowSpec, report: FollowReport) -> Iterator[Change[Action]]:
+    action: Action
+    if report.stage is not Stage.FOLLOWING:
+        return
+    if follow.promote is Promotion.FORCE:
+        action, description = ForceSwitch(), "promoting the cluster by force"
+    elif follow.promote is None and report.is_own_switch:
+        action, description = WithdrawSwitch(report.switch_id), "withdrawing the request to switch"
+    elif (
+        follow.promote is None
+        or report.switch_id
+        or is_refused(context, report)
+        or report.problem
+        or report.lag_s > MAX_LAG_S
+    ):
+        return
+    else:
+        action, description = AskSwitch(follow.skips_hash), "asking the follower to switch"
+    # A promotion can't be undone, so it must not rest on an outdated copy of the spec.
+    yield Change(
+        action=action, subject="switch", description=description, needs_second_look=True, is_routine=True
+    )
+
+
+def _of_follower(context: Context, follow: FollowSpec, found: Found) -> Iterator[Change[Action]]:
+    observed, spec, pod, report = context.observed, context.spec, found.pod, found.report
+    if found.secret_problem and not (spec.is_hibernated and found.workload is not None):
+        return  # a follower that runs has what it needs
+    follower = Follower(
+        cluster=observed.name,
+        namespace=observed.namespace,
+        uid=observed.uid,
+        spec=spec,
+        follow=follow,
+        image=node_image(spec.image, context.images.node),
+        source_tls_keys=found.source_tls_keys,
+        limited_resources=observed.limited_resources,
+    )
+    wanted = follower.stateful_set(replicas=0 if spec.is_hibernated else 1, secrets_hash=found.secrets_hash)
+    yield from single_pod.correction(wanted, found.workload)
+    if pod is None or found.workload is None:
+        return
+    name, is_own_pod = pod["metadata"]["name"], is_own(context, pod)
+    has_follower = report is not None and report.has_follower
+    if is_own_pod and found.is_node_lost and not has_follower:
+        # Even if it still runs: the members take steps only from the follower that came last.
+        action = Delete("Pod", name, pod["metadata"]["uid"], is_forced=True)
+        yield single_pod.change(action, name, f"replacing pod {name}: its node is lost")
+    elif "deletionTimestamp" not in pod["metadata"]:
+        # The source may refuse writes until the follower has finished a switch.
+        is_busy = report is not None and has_follower and report.switch_id != 0 and not report.problem
+        if not is_busy and (change := single_pod.replacement(pod, found.workload, is_own_pod=is_own_pod)):
+            yield change

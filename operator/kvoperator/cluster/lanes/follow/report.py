@@ -1,0 +1,235 @@
+"""`status.follow` and the condition Following, from the members' report and the follower's pod."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from kvoperator.cluster.lanes.follow.plan import (
+    MAX_LAG_S,
+    Found,
+    is_own,
+    is_refused,
+    is_too_early,
+    status_before,
+)
+from kvoperator.cluster.lanes.single_pod import container_in
+from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, condition
+from kvoperator.model.follow import (
+    FOLLOW_CONDITION,
+    FOLLOWER_CONTAINER,
+    FollowReport,
+    FollowSpec,
+    Phase,
+    Promotion,
+    Stage,
+    follower_name,
+)
+from kvoperator.model.follow import FollowReason as Reason
+from kvoperator.model.status import from_timestamp, to_timestamp
+
+__all__ = ["FollowCondition", "Shown", "show"]
+
+_CONNECT_S: Final = 15.0
+"""A follower that runs normally reaches both sides within this time."""
+_CRASH_MEMORY_S: Final = 600.0
+"""Longer than the kubelet's longest pause between restarts."""
+_NO_LAG_S: Final = 5.0
+"""The follower reports twice a second, so even an idle cluster has a small lag that keeps changing."""
+_REFRESH_S: Final = {"revision": 15.0, "sourceRevision": 15.0, "message": 15.0, "lagSeconds": 60.0}
+"""How often these fields change at most. Each write of the status wakes everybody who watches KVClusters."""
+_USE_FORCE: Final = ". If the source is gone for good, set spec.follow.promote to Force"
+
+
+class FollowCondition(StrEnum):
+    FOLLOWING = FOLLOW_CONDITION
+
+
+@dataclass(frozen=True, slots=True)
+class Shown:
+    status: Mapping[str, Any] | None = None
+    condition: Condition | None = None
+
+
+class _Verdict(NamedTuple):
+    phase: Phase
+    reason: Reason
+    message: str
+
+
+def show(context: Context, found: Found) -> Shown:
+    follow, report, before = context.spec.follow, found.report, status_before(context)
+    old = next((one for one in context.observed.status.conditions if one.type == FOLLOW_CONDITION), None)
+    if follow is None and report is not None and report.stage in (Stage.NONE, Stage.UNSUPPORTED):
+        return Shown()
+    verdict = _without_report(context, old) if report is None else _judge(context, found, report)
+    status = {**before} if report is None else _figures(context, report)
+    status |= {"phase": verdict.phase.value, "message": verdict.message[:MAX_MESSAGE_LENGTH]}
+    is_same_reason = old is None or old.reason == verdict.reason
+    if is_same_reason and not _is_due(before, status, context.now_s):
+        status = dict(before)
+    else:
+        status["checkTime"] = to_timestamp(context.now_s)
+    if follow is None and verdict.phase is Phase.PROMOTED and found.workload is None:
+        return Shown(status)  # without the condition, later passes look for nothing
+    is_well, generation = verdict.reason is Reason.FOLLOWING, context.observed.generation
+    kind = FollowCondition.FOLLOWING
+    return Shown(status, condition(kind, is_well, verdict.reason, status["message"], generation=generation))
+
+
+def _is_due(before: Mapping[str, Any], status: Mapping[str, Any], now_s: float) -> bool:
+    age_s = abs(now_s - from_timestamp(before.get("checkTime")))
+    return any(
+        before.get(key) != status.get(key) and (key not in before or age_s >= _REFRESH_S.get(key, 0.0))
+        for key in {*before, *status} - {"checkTime"}
+    )
+
+
+def _figures(context: Context, report: FollowReport) -> dict[str, Any]:
+    follow, before = context.spec.follow, status_before(context)
+    if report.stage in (Stage.NONE, Stage.UNSUPPORTED):
+        return {}
+    # Members forget the source's revision when they restart.
+    seen = max(report.source_revision, before.get("sourceRevision", 0))
+    if report.stage is Stage.SWITCHED:
+        revision = report.switched_revision
+        return {"revision": revision, "sourceRevision": max(seen, revision)}
+    figures = {"revision": report.revision, "sourceRevision": seen}
+    if report.stage is Stage.FOLLOWING:
+        is_level = report.revision >= report.source_revision and report.lag_s < _NO_LAG_S
+        figures["lagSeconds"] = 0 if is_level else round(report.lag_s)
+    if follow is not None and follow.promote is Promotion.SWITCH:
+        # A request clears the last refusal. So the next one answers this generation of the spec.
+        generation = before.get("switchGeneration") if report.refusal else context.observed.generation
+        figures |= {"switchGeneration": generation} if generation else {}
+    return figures
+
+
+def _without_report(context: Context, old: Condition | None) -> _Verdict:
+    before, follow = status_before(context), context.spec.follow
+    if before.get("phase") == Phase.PROMOTED:
+        return _Verdict(Phase.PROMOTED, Reason.PROMOTED, before.get("message", ""))
+    if old is not None and old.reason == Reason.NOT_EMPTY:
+        return _Verdict(Phase.STOPPED, Reason.NOT_EMPTY, old.message)
+    if context.spec.is_hibernated:
+        return _Verdict(Phase.STOPPED, Reason.HIBERNATED, "following goes on when the members run again")
+    if "revision" not in before:
+        return _Verdict(Phase.FILLING, Reason.PENDING, "waiting for the members")
+    waiting = _Verdict(Phase.STOPPED, Reason.PENDING, "waiting for the members")
+    if context.view.membership is None or old is None or old.reason not in set(Reason):
+        return waiting
+    # One call has failed, as it does during an election.
+    last = _Verdict(Phase(before.get("phase", Phase.STOPPED)), Reason(old.reason), old.message)
+    is_asked = follow is not None and follow.promote is not None and last.reason is Reason.FOLLOWING
+    return waiting._replace(phase=Phase.SWITCHING) if is_asked else last
+
+
+def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
+    follow = context.spec.follow
+    if report.stage is Stage.SWITCHED:
+        return _Verdict(Phase.PROMOTED, Reason.PROMOTED, _promoted(report))
+    if follow is None:
+        message = "spec.follow was removed, but the cluster is not promoted. Add it again, and set promote"
+        return _Verdict(Phase.STOPPED, Reason.REMOVED, message)
+    if report.stage is Stage.UNSUPPORTED:
+        message = "members before version 0.2.0 can't follow. Raise spec.version, or remove spec.follow"
+        return _Verdict(Phase.STOPPED, Reason.UNSUPPORTED, message)
+    if report.has_own_data:
+        message = "only a new cluster can follow, but this one has data of its own. Remove spec.follow"
+        return _Verdict(Phase.STOPPED, Reason.NOT_EMPTY, message)
+    if is_too_early(follow, found):
+        message = (
+            "spec.follow.promote is set, but the cluster is new. If an earlier cluster has taken over "
+            "already, the source is out of date. Otherwise remove promote until the cluster follows"
+        )
+        return _Verdict(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message)
+    is_filled = report.stage is Stage.FOLLOWING
+    if is_filled and follow.promote is Promotion.FORCE:
+        return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
+    if trouble := _trouble(context, found, report):
+        is_asked = is_filled and follow.promote is not None and trouble.reason is not Reason.PENDING
+        return trouble._replace(message=trouble.message.rstrip(".") + _USE_FORCE) if is_asked else trouble
+    return _healthy(context, follow, report)
+
+
+def _promoted(report: FollowReport) -> str:
+    if report.was_forced:
+        return (
+            f"promoted by force at revision {report.switched_revision}. Later writes to the source are lost, "
+            "and the source was not stopped"
+        )
+    return (
+        f"took over at revision {report.switched_revision}, after a pause of {report.pause_ms} ms. "
+        "The source takes no more writes"
+    )
+
+
+def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Verdict:
+    source = ", ".join(follow.endpoints)
+    if report.stage is not Stage.FOLLOWING:
+        later = ". The promotion must wait until the data is complete" if follow.promote else ""
+        return _Verdict(Phase.FILLING, Reason.FILLING, f"copying a snapshot of {source}{later}")
+    if follow.promote is not None and is_refused(context, report):
+        message = (
+            f"the switch was refused: {report.refusal}. The cluster goes on following. To try again, remove "
+            "spec.follow.promote and set it again"
+        )
+        return _Verdict(Phase.FOLLOWING, Reason.SWITCH_REFUSED, message)
+    if report.lag_s > MAX_LAG_S and not report.switch_id:
+        message = f"the cluster is more than {MAX_LAG_S:.0f} s behind {source}"
+        return _Verdict(Phase.FOLLOWING, Reason.LAGGING, message + (_USE_FORCE if follow.promote else ""))
+    if follow.promote is not None or report.switch_id:
+        return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
+    writes = "go to the source" if follow.passes_on and not report.is_auth_enabled else "need the promotion"
+    return _Verdict(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}")
+
+
+def _trouble(context: Context, found: Found, report: FollowReport) -> _Verdict | None:
+    """Why no changes arrive."""
+    name, namespace = f"{follower_name(context.observed.name)}-0", context.observed.namespace
+    failed = _Verdict(Phase.STOPPED, Reason.FOLLOWER_FAILED, "")
+    if found.secret_problem:
+        return failed._replace(message=found.secret_problem)
+    if report.has_follower and not report.problem:
+        return None
+    if fault := _fault(context, found):
+        return failed._replace(message=fault)
+    running = (container_in(found.pod, FOLLOWER_CONTAINER).get("state") or {}).get("running")
+    times = [one["metadata"].get("creationTimestamp") for one in (found.workload, found.pod) if one]
+    age_s = context.now_s - max(map(from_timestamp, [*times, (running or {}).get("startedAt")]))
+    is_replaced = found.pod is None or "deletionTimestamp" in found.pod["metadata"]
+    is_starting = age_s < (_CONNECT_S if running else START_S) or (is_replaced and not found.warning)
+    if is_starting or found.workload is None:
+        phase = Phase.STOPPED if report.stage is Stage.FOLLOWING else Phase.FILLING
+        return _Verdict(phase, Reason.PENDING, f"waiting for pod {name}")
+    if not running:
+        conditions = ((found.pod or {}).get("status") or {}).get("conditions") or ()
+        unscheduled = (one.get("message") for one in conditions if one.get("reason") == "Unschedulable")
+        why = next(unscheduled, None) or found.warning or f"see kubectl describe pod {name} -n {namespace}"
+        return failed._replace(message=f"{name} doesn't start: {why}")
+    silent = f"{name} doesn't reach the members; see kubectl logs {name} -n {namespace}"
+    return _Verdict(Phase.STOPPED, Reason.INTERRUPTED, report.problem or silent)
+
+
+def _fault(context: Context, found: Found) -> str:
+    """What is wrong with the follower's objects, if waiting won't help."""
+    name = follower_name(context.observed.name)
+    if found.workload is not None and not is_own(context, found.workload):
+        return f"the operator needs the name of StatefulSet {name}, which it did not make"
+    container = container_in(found.pod, FOLLOWER_CONTAINER)
+    state = container.get("state") or {}
+    waiting = state.get("waiting") or {}
+    if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing", "CrashLoopBackOff"):
+        return f"{name}-0: {waiting['reason']}: {waiting.get('message') or ''}".strip(": ")
+    ended = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
+    if not ended.get("exitCode") or found.pod is None or "deletionTimestamp" in found.pod["metadata"]:
+        return ""
+    is_recent = context.now_s - from_timestamp(ended.get("finishedAt")) < _CRASH_MEMORY_S
+    if "running" in state and not (is_recent and container.get("restartCount", 0) > 1):
+        return ""
+    if ended.get("reason") == "OOMKilled":
+        return f"{name}-0 ran out of memory. Raise spec.follow.resources"
+    # The message is the end of the log.
+    last = (ended.get("message") or "").strip().rpartition("\n")[2].removeprefix("Error: ")
+    return f"{name}-0 exited with {ended['exitCode']}: {last}".strip(": ")

@@ -1,0 +1,91 @@
+"""Plans for a pod beside the members, which has a StatefulSet of its own."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final, TypeVar
+
+from kvoperator.cluster.plan.changes import Change
+from kvoperator.manifests.metadata import Manifest, drift
+from kvoperator.model import names
+
+__all__ = ["Apply", "Delete", "change", "container_in", "correction", "deletion", "is_own", "replacement"]
+
+_REST_S: Final = 2.0
+"""Seconds between two corrections of an object. Another program may change it back each time."""
+
+_A = TypeVar("_A")
+
+
+@dataclass(frozen=True, slots=True)
+class Apply:
+    manifest: Manifest
+    version: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    kind: str
+    name: str
+    uid: str
+    is_forced: bool = False
+
+
+def is_own(obj: Manifest, cluster_uid: str, wanted: Mapping[str, str]) -> bool:
+    """Judged by the ``wanted`` labels too, because an object from a backup has lost its owner."""
+    spec = obj.get("spec") or {}
+    selector = spec.get("selector") or spec.get("podSelector") or {}
+    is_managed = any(one.get("uid") == cluster_uid for one in obj["metadata"].get("ownerReferences") or ())
+    labels = obj["metadata"].get("labels") or {}
+    return is_managed or wanted.items() <= labels.items() or selector == {"matchLabels": wanted}
+
+
+def container_in(pod: Mapping[str, Any] | None, name: str) -> Manifest:
+    """The status of one container. An injected sidecar may come before it."""
+    statuses = ((pod or {}).get("status") or {}).get("containerStatuses") or ()
+    return next((one for one in statuses if one.get("name") == name), {})
+
+
+def correction(wanted: Manifest, live: Manifest | None) -> Iterator[Change[Apply]]:
+    kind, name = wanted["kind"], wanted["metadata"]["name"]
+    if live is None:
+        yield change(Apply(wanted, None), kind, f"creating {kind} {name}", is_routine=False)
+    elif "deletionTimestamp" not in live["metadata"] and drift(wanted, live) is not None:
+        yield change(Apply(wanted, live["metadata"]["resourceVersion"]), kind, f"updating {kind} {name}")
+
+
+def deletion(obj: Manifest, why: str) -> Iterator[Change[Delete]]:
+    kind, metadata = obj["kind"], obj["metadata"]
+    if "deletionTimestamp" not in metadata:
+        action = Delete(kind, metadata["name"], metadata["uid"])
+        yield change(action, kind, f"deleting {kind} {action.name}: {why}", is_routine=False)
+
+
+def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Change[Delete] | None:
+    """The deletion of a pod that doesn't match its StatefulSet."""
+    metadata, template = pod["metadata"], workload["spec"]["template"]["metadata"]
+    has, wanted = (
+        (one.get("annotations") or {}).get(names.ANNOTATION_SPEC_HASH) for one in (metadata, template)
+    )
+    if is_own_pod:
+        why = "its settings have changed" if has != wanted else ""
+    else:
+        # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
+        why = "it has lost its labels" if has and not metadata.get("ownerReferences") else ""
+    name = metadata["name"]
+    return change(Delete("Pod", name, metadata["uid"]), name, f"replacing pod {name}: {why}") if why else None
+
+
+def change(action: _A, subject: str, description: str, *, is_routine: bool = True) -> Change[_A]:
+    # Each request names the version or uid that was read, so none needs a second look.
+    is_update = isinstance(action, Apply) and action.version is not None
+    return Change(
+        action=action,
+        subject=subject,
+        description=description,
+        needs_second_look=False,
+        is_optional=True,
+        is_routine=is_routine,
+        repeat_after_s=inf if is_update else _REST_S,
+        rest_s=_REST_S,
+    )

@@ -1,0 +1,154 @@
+"""The follower's StatefulSet, whose one pod runs `kvctl migrate`.
+
+A second follower would take over from the first, and both would restart in turns. So this is no Deployment.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+from kvoperator.manifests.agent import CLIENT_TLS_MOUNT, agent_pod, agent_resources, secret_env
+from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
+from kvoperator.manifests.security import container_security
+from kvoperator.manifests.tls import transport_of
+from kvoperator.model import names
+from kvoperator.model.follow import FOLLOWER_CONTAINER, LABEL_FOLLOWER_OF, FollowSpec, follower_name
+from kvoperator.model.spec import ClusterSpec
+
+__all__ = ["TLS_OPTIONS", "Follower", "selector_labels"]
+
+TLS_OPTIONS: Final = {"ca.crt": "cacert", "tls.crt": "cert", "tls.key": "key"}
+"""kvctl's option for each key of a Secret. It reads the files for each connection, so renewals work."""
+
+_REQUESTS: Final = {"cpu": "100m", "memory": "128Mi"}
+_SOURCE_TLS_MOUNT: Final = "/etc/kvcluster/source-tls"
+_AUTHORITIES_MOUNT: Final = "/etc/kvcluster/authorities"
+_AUTHORITIES: Final = f"{names.GROUP}/client-authorities"
+
+
+def selector_labels(cluster: str) -> dict[str, str]:
+    """The pod has the name of snapshot pods, so that the NetworkPolicies for those admit it too."""
+    return {"app.kubernetes.io/name": names.SNAPSHOT_APP, LABEL_FOLLOWER_OF: cluster}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Follower:
+    cluster: str
+    namespace: str
+    uid: str
+    spec: ClusterSpec
+    follow: FollowSpec
+    image: str
+    """That of the members, so an upgrade of the operator doesn't interrupt the calls that are passed on."""
+    source_tls_keys: Collection[str] = ()
+    limited_resources: Collection[str] = ()
+
+    def stateful_set(self, *, replicas: int, secrets_hash: str) -> Manifest:
+        """The operator replaces the pod when its hash changes. `follow.promote` doesn't change it."""
+        name, pod = follower_name(self.cluster), self._pod()
+        own = {
+            **selector_labels(self.cluster),
+            "app.kubernetes.io/component": "follower",
+            "app.kubernetes.io/part-of": "kvcluster",
+            "app.kubernetes.io/managed-by": names.FIELD_MANAGER,
+        }
+        labels = {**self.follow.labels, **own}
+        annotations = {"kubectl.kubernetes.io/default-container": FOLLOWER_CONTAINER}
+        annotations |= self.follow.annotations
+        if self.spec.has_tls and (authorities := transport_of(self.spec).client.authorities):
+            annotations[_AUTHORITIES] = authorities
+        annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
+        metadata = {
+            "name": name,
+            "namespace": self.namespace,
+            "labels": {**own, names.LABEL_CLUSTER: self.cluster},
+            "ownerReferences": [owner_reference("KVCluster", self.cluster, self.uid)],
+        }
+        spec = {
+            "replicas": replicas,
+            "serviceName": name,
+            "podManagementPolicy": "Parallel",
+            "updateStrategy": {"type": "OnDelete"},
+            "revisionHistoryLimit": 1,
+            "selector": {"matchLabels": selector_labels(self.cluster)},
+            "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod},
+        }
+        return stamped({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec})
+
+    def _pod(self) -> Manifest:
+        spec, follow = self.spec, self.follow
+        args, volumes = [f"--from={','.join(follow.endpoints)}", *self._settings()], list[Manifest]()
+        mounts: list[Manifest] = [{"name": "tmp", "mountPath": "/tmp"}]
+
+        def mount(folder: str, **volume: Manifest) -> None:
+            name = folder.rpartition("/")[2]
+            volumes.append({"name": name, **volume})
+            mounts.append({"name": name, "mountPath": folder, "readOnly": True})
+
+        if follow.tls_secret is not None:
+            # Only these keys: the Secret of an authority also has that authority's key.
+            items = [{"key": key, "path": key} for key in self.source_tls_keys]
+            secret = {"secretName": follow.tls_secret, "defaultMode": 0o440, "items": items}
+            mount(_SOURCE_TLS_MOUNT, secret=secret)
+            args += (f"--from-{TLS_OPTIONS[key]}={_SOURCE_TLS_MOUNT}/{key}" for key in self.source_tls_keys)
+        side = transport_of(spec).client
+        if spec.has_tls and side.operator_secret is not None:
+            mount(CLIENT_TLS_MOUNT, secret={"secretName": side.operator_secret, "defaultMode": 0o440})
+            folders = dict.fromkeys(TLS_OPTIONS, CLIENT_TLS_MOUNT)
+            if side.authorities:
+                file = {"path": "ca.crt", **_field(f"metadata.annotations['{_AUTHORITIES}']")}
+                mount(_AUTHORITIES_MOUNT, downwardAPI={"items": [file]})
+                folders["ca.crt"] = _AUTHORITIES_MOUNT
+            args += (f"--{TLS_OPTIONS[key]}={folder}/{key}" for key, folder in folders.items())
+        container: Manifest = {
+            "name": FOLLOWER_CONTAINER,
+            "image": self.image,
+            "command": ["kvctl", "migrate"],
+            "args": args,
+            "env": self._env(),
+            "securityContext": container_security(),
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "volumeMounts": mounts,
+        }
+        if resources := self._resources():
+            container["resources"] = resources
+        if spec.image.pull_policy:
+            container["imagePullPolicy"] = spec.image.pull_policy
+        pod = agent_pod(spec, container, volumes, None)
+        if spec.pod.priority_class_name:  # without the follower, the members can't serve
+            pod["priorityClassName"] = spec.pod.priority_class_name
+        return pod
+
+    def _settings(self) -> list[str]:
+        # A copy of this pod in another namespace must not take over from the original.
+        cluster, namespace, has_tls = self.cluster, "$(POD_NAMESPACE)", self.spec.has_tls
+        # With managed authentication, the Service comes later. The first member names the others.
+        service = names.service_url(cluster, namespace, has_tls=has_tls)
+        args = [f"--endpoints={service},{names.client_url(cluster, namespace, 0, has_tls=has_tls)}"]
+        if not self.follow.passes_on:
+            args.append("--no-pass-on")
+        if self.follow.max_pause_s is not None:
+            args.append(f"--max-pause={self.follow.max_pause_s}s")
+        return args
+
+    def _env(self) -> list[Manifest]:
+        env: list[Manifest] = [{"name": "POD_NAMESPACE", "valueFrom": _field("metadata.namespace")}]
+        if (secret := self.follow.auth_secret) is not None:
+            # The users are copied, so kvctl logs in to both sides with this one.
+            env += secret_env(secret, {"KVCTL_FROM_USER": "username", "KVCTL_FROM_PASSWORD": "password"})
+        elif self.spec.auth_secret is not None:
+            env += secret_env(self.spec.auth_secret, {"KVCTL_USER": "username", "KVCTL_PASSWORD": "password"})
+        return env
+
+    def _resources(self) -> Manifest:
+        """Like a snapshot's pod, but with requests even if the spec has none: a quota may demand them."""
+        if self.follow.resources:
+            return {key: dict(one) for key, one in self.follow.resources.items()}
+        found = agent_resources(self.spec.resources, self.limited_resources)
+        requests = {name: one for name, one in _REQUESTS.items() if name not in self.limited_resources}
+        requests |= found.get("requests", {})
+        return {**found, "requests": requests} if requests else found
+
+
+def _field(path: str) -> Manifest:
+    return {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}

@@ -1,0 +1,180 @@
+"""`spec.follow` and `status.follow` of a KVCluster, and what its members say about following."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final
+
+from kvoperator.model.names import GROUP
+from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.status import PreviousStatus
+
+__all__ = [
+    "FOLLOWER_CONTAINER",
+    "FOLLOW_CONDITION",
+    "LABEL_FOLLOWER_OF",
+    "FollowReason",
+    "FollowReport",
+    "FollowSpec",
+    "Phase",
+    "Promotion",
+    "Stage",
+    "awaits_fill",
+    "follower_name",
+    "is_following",
+    "read_follow",
+]
+
+FOLLOW_CONDITION: Final = "Following"
+FOLLOWER_CONTAINER: Final = "follower"
+LABEL_FOLLOWER_OF: Final = f"{GROUP}/follower-of"
+
+_ENDPOINT: Final = re.compile(r"https?://([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\]):([1-9][0-9]{0,4})/?")
+
+
+class Promotion(StrEnum):
+    SWITCH = "Switch"
+    FORCE = "Force"
+
+
+class Phase(StrEnum):
+    """`status.follow.phase`."""
+
+    FILLING = "Filling"
+    FOLLOWING = "Following"
+    SWITCHING = "Switching"
+    PROMOTED = "Promoted"
+    STOPPED = "Stopped"
+
+
+class FollowReason(StrEnum):
+    """Reasons of the condition Following. The CRD names some of them."""
+
+    FILLING = "Filling"
+    FOLLOWER_FAILED = "FollowerFailed"
+    FOLLOWING = "Following"
+    HIBERNATED = "Hibernated"
+    INTERRUPTED = "FollowInterrupted"
+    LAGGING = "FollowLagging"
+    NOT_EMPTY = "NotEmpty"
+    PENDING = "Pending"
+    PROMOTED = "Promoted"
+    PROMOTE_TOO_EARLY = "PromoteTooEarly"
+    REMOVED = "FollowRemoved"
+    SWITCHING = "Switching"
+    SWITCH_REFUSED = "SwitchRefused"
+    UNSUPPORTED = "FollowUnsupported"
+
+
+class Stage(StrEnum):
+    """The state that the members agree on."""
+
+    UNSUPPORTED = "unsupported"
+    NONE = "none"
+    FILLING = "filling"
+    FOLLOWING = "following"
+    SWITCHED = "switched"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowReport:
+    """One member's answer. `follow.proto` describes the fields."""
+
+    stage: Stage
+    revision: int = 1
+    source_revision: int = 0
+    lag_s: float = 0.0
+    is_auth_enabled: bool = False
+    has_follower: bool = False
+    problem: str = ""
+    is_own_switch: bool = False
+    """An operator has asked for the switch, and not a person with kvctl."""
+    switch_id: int = 0
+    refusal: str = ""
+    switched_revision: int = 0
+    was_forced: bool = False
+    pause_ms: int = 0
+
+    @property
+    def has_own_data(self) -> bool:
+        return self.stage is Stage.NONE and (self.revision > 1 or self.is_auth_enabled)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowSpec:
+    endpoints: tuple[str, ...]
+    tls_secret: str | None = None
+    auth_secret: str | None = None
+    passes_on: bool = True
+    max_pause_s: int | None = None
+    skips_hash: bool = False
+    promote: Promotion | None = None
+    resources: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
+
+
+def follower_name(cluster: str) -> str:
+    return f"{cluster}-follower"
+
+
+def is_following(follow: FollowSpec | None, status: PreviousStatus) -> bool:
+    """Whether users and passwords are the source's business. A single user would prevent the fill."""
+    shown = status.sections.get("follow")
+    if shown is None:
+        return follow is not None
+    is_on_its_own = any(one.reason == FollowReason.NOT_EMPTY for one in status.conditions)
+    return shown.get("phase") != Phase.PROMOTED and not is_on_its_own
+
+
+def awaits_fill(follow: FollowSpec | None, status: PreviousStatus) -> bool:
+    """Whether the members refuse reads and snapshots. Only a cluster that is filled shows a lag."""
+    return is_following(follow, status) and "lagSeconds" not in status.sections.get("follow", {})
+
+
+def read_follow(
+    spec: Reader,
+    labels: Mapping[str, str],
+    annotations: Mapping[str, str],
+    resources: Mapping[str, Mapping[str, str]],
+) -> FollowSpec:
+    """Read `spec.follow` from the whole ``spec``. The other arguments are those for the follower's pod."""
+    reader, auth = spec.section("follow"), spec.section("auth")
+    found = FollowSpec(
+        endpoints=_endpoints(reader),
+        tls_secret=_secret(reader, "tls"),
+        auth_secret=_secret(reader, "auth"),
+        passes_on=reader.boolean("passOn", True),
+        max_pause_s=reader.optional_integer("maxPauseSeconds"),
+        skips_hash=reader.boolean("skipHashCheck", False),
+        promote=Promotion(reader.choice("promote", Promotion, "")) if reader.has("promote") else None,
+        resources=resources,
+        labels=labels,
+        annotations=annotations,
+    )
+    if found.max_pause_s is not None and not 1 <= found.max_pause_s <= 600:
+        raise SpecError(reader.path("maxPauseSeconds"), found.max_pause_s, "between 1 and 600")
+    if found.tls_secret is not None and found.endpoints[0].startswith("http:"):
+        raise SpecError(reader.path("endpoints"), found.endpoints[0], "an https URL, since follow.tls is set")
+    if found.auth_secret is not None and not (auth.boolean("managed", False) or auth.has("secretName")):
+        raise SpecError("spec.auth", None, "set, since the cluster gets the source's users (follow.auth)")
+    if spec.has("bootstrap"):
+        raise SpecError("spec.bootstrap", None, "removed: only a cluster that begins empty can follow")
+    return found
+
+
+def _secret(reader: Reader, name: str) -> str | None:
+    return reader.section(name).required_text("secretName") if reader.has(name) else None
+
+
+def _endpoints(reader: Reader) -> tuple[str, ...]:
+    endpoints, path = tuple(map(str, reader.values("endpoints"))), reader.path("endpoints")
+    if not endpoints:
+        raise SpecError(path, None, "set")
+    for one in endpoints:
+        if not (found := _ENDPOINT.fullmatch(one)) or int(found[2]) > 65535:
+            raise SpecError(path, one, "a URL with a port, such as https://etcd.example.com:2379")
+    if len({one.partition(":")[0] for one in endpoints}) > 1:
+        raise SpecError(path, list(endpoints), "all http or all https")
+    return endpoints
