@@ -368,6 +368,7 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
             "Ready",
             "Voters",
             "Leader",
+            "Follow",
             "Available",
             "Status",
             "Progressing",

@@ -31,6 +31,7 @@ from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
+from kvoperator.clients.following import FollowingApi, following_of
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 
@@ -127,6 +128,8 @@ class MemberApi(Protocol):
     ) -> AbstractAsyncContextManager[AccountsApi]:
         """The users and roles, for a caller with these credentials."""
         ...
+
+    def following(self, endpoints: Sequence[str]) -> AbstractAsyncContextManager[FollowingApi]: ...
 
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
         """Raises MemberError."""
@@ -270,6 +273,9 @@ class MemberClient:
         caller = copy.copy(self)
         caller._credentials = credentials
         return accounts_of(caller._client(endpoints, _WRITE_TIMEOUT_S))
+
+    def following(self, endpoints: Sequence[str]) -> AbstractAsyncContextManager[FollowingApi]:
+        return following_of(self._client(endpoints, _WRITE_TIMEOUT_S))
 
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
         answer = await self._change(

@@ -22,6 +22,7 @@ __all__ = [
     "claim_from",
     "container_exit",
     "error_in",
+    "has_silent_node",
     "is_controlled_by",
     "mounts_claim",
     "pod_from",
@@ -66,13 +67,6 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         reason = "ContainerCreating" if reason == "PodInitializing" else reason
     created_s = from_timestamp(metadata.get("creationTimestamp"))
     is_ready = ready.get("status") == "True"
-    # When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason.
-    are_containers_ready = (conditions.get("ContainersReady") or {}).get("status") == "True"
-    is_silent = ready.get("status") == "Unknown" or (
-        ready.get("status") == "False"
-        and are_containers_ready
-        and ready.get("reason") in (None, "NodeNotReady")
-    )
     is_overdue = is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
     owners = {one.get("kind") for one in metadata.get("ownerReferences") or ()}
     return ObservedPod(
@@ -110,8 +104,19 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         created_s=created_s,
         started_s=from_timestamp((state.get("running") or {}).get("startedAt")),
         unready_since_s=None if is_ready else from_timestamp(ready.get("lastTransitionTime")) or created_s,
-        is_node_lost=is_silent or is_overdue,
+        is_node_lost=has_silent_node(pod) or is_overdue,
         message=_pod_message(status, scheduled, container, is_unscheduled=is_unscheduled),
+    )
+
+
+def has_silent_node(pod: Mapping[str, Any]) -> bool:
+    """When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason."""
+    conditions = {one.get("type"): one for one in (pod.get("status") or {}).get("conditions") or ()}
+    ready = conditions.get("Ready") or {}
+    return ready.get("status") == "Unknown" or (
+        ready.get("status") == "False"
+        and (conditions.get("ContainersReady") or {}).get("status") == "True"
+        and ready.get("reason") in (None, "NodeNotReady")
     )
 
 

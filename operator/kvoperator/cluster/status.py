@@ -7,6 +7,7 @@ from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
+from kvoperator.model.follow import FollowReason
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["write_status"]
@@ -26,6 +27,9 @@ _NORMAL_REASONS: Final = (
     Reason.HIBERNATING,
     Reason.HIBERNATED,
     Reason.WAKING,
+    FollowReason.FILLING,
+    FollowReason.SWITCHING,
+    FollowReason.PROMOTED,
 )
 """These belong to changes that the user has asked for, so they cause no warning."""
 

@@ -31,6 +31,9 @@ def with_additions(pod: Manifest, cluster: str, spec: ClusterSpec, limited: Coll
     pod = dict(pod)
     member, *others = pod["containers"]
     member = {**member, "env": [*member["env"], *_history_env(spec)]}
+    if spec.follow is not None:
+        # Not in the spec's hash: it has no effect after the fill, so its removal needs no restart.
+        member["env"].append({"name": "ETCD_WAIT_FOR_FILL", "value": "true"})
     if spec.volume_quota_bytes:
         source = {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{names.ANNOTATION_QUOTA}']"}
         files = {"items": [{"path": "bytes", "fieldRef": source}]}

@@ -13,6 +13,7 @@ from typing import Final
 
 from kvoperator.model.auth import read_login_secret, read_root_secret
 from kvoperator.model.backup import BackupSpec, read_backup
+from kvoperator.model.follow import FollowSpec, read_follow
 from kvoperator.model.history import QuotaCompaction, read_quota_compaction
 from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
@@ -143,6 +144,7 @@ class ClusterSpec:
     """With managed authentication: the Secret with the password that root should have."""
     restore: RestoreSpec | None = None
     backup: BackupSpec | None = None
+    follow: FollowSpec | None = None
     upgrade: UpgradeSpec = field(default_factory=UpgradeSpec)
     is_paused: bool = False
     is_hibernated: bool = False
@@ -200,6 +202,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         root_secret=read_root_secret(reader.section("auth"), cluster),
         restore=read_restore(reader.section("bootstrap")),
         backup=_backup(reader.section("backup")) if reader.has("backup") else None,
+        follow=_follow(reader) if reader.has("follow") else None,
         upgrade=read_upgrade_spec(reader.section("upgrade")),
         is_paused=reader.boolean("paused", False),
         is_hibernated=reader.boolean("hibernated", False),
@@ -212,6 +215,12 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
 def _backup(reader: Reader) -> BackupSpec:
     pod = read_pod(reader.section("podTemplate"))
     return read_backup(reader, pod.labels, pod.annotations, read_resources(reader.section("resources")))
+
+
+def _follow(spec: Reader) -> FollowSpec:
+    reader = spec.section("follow")
+    pod = read_pod(reader.section("podTemplate"))
+    return read_follow(spec, pod.labels, pod.annotations, read_resources(reader.section("resources")))
 
 
 def _size(storage: Reader) -> str:

@@ -14,6 +14,7 @@ from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_of, wanted_transport
 from kvoperator.model import auth, names, tls
+from kvoperator.model.follow import is_following
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
 from kvoperator.model.status import parse_previous_status
@@ -83,12 +84,16 @@ async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
     except SpecError as error:
         raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name}: {error}") from error
     status = cluster.get("status") or {}
-    cluster_id = parse_previous_status(name, status).cluster_id
+    before = parse_previous_status(name, status)
+    cluster_id = before.cluster_id
     ready = (one["name"] for one in status.get("members") or () if one.get("ready"))
     ordinals = tuple(ordinal for pod in ready if (ordinal := names.ordinal_of(name, pod)) is not None)
     if spec.is_paused or spec.is_hibernated:
         state = "paused" if spec.is_paused else "hibernated"
         raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} is {state}")
+    if is_following(spec.follow, before):
+        message = f"KVCluster {name} has the users of its source until it is promoted"
+        raise BlockedError(UserReason.CLUSTER_NOT_READY, message)
     if cluster_id is None or not ordinals:
         raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} has no ready member")
     return UserCluster(name=name, namespace=namespace, spec=spec, cluster_id=cluster_id, ordinals=ordinals)

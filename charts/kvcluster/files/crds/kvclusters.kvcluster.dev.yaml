@@ -34,6 +34,7 @@ spec:
         - {name: Ready, type: integer, jsonPath: .status.readyReplicas}
         - {name: Voters, type: integer, jsonPath: .status.voters, priority: 1}
         - {name: Leader, type: string, jsonPath: .status.leader.member, priority: 1}
+        - {name: Follow, type: string, jsonPath: .status.follow.phase, priority: 1}
         - {name: Available, type: string, jsonPath: '.status.conditions[?(@.type=="Available")].status'}
         - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
         - {name: Progressing, type: string, jsonPath: '.status.conditions[?(@.type=="Progressing")].reason'}
@@ -54,6 +55,26 @@ spec:
                 && oldSelf.status.conditions.exists(c, c.reason == 'RestoreFailed'))))
               fieldPath: .spec.bootstrap
               message: "bootstrap can't be changed unless the restore has failed: it only matters when the cluster is created"
+            - rule: >-
+                !has(self.spec.follow) || has(oldSelf.spec.follow) || (has(oldSelf.status) && has(oldSelf.status.follow))
+              fieldPath: .spec.follow
+              message: "follow can't be added to a cluster that exists: only a new, empty cluster can follow"
+            - rule: >-
+                has(self.spec.follow) || !has(oldSelf.spec.follow) || (has(oldSelf.status) && has(oldSelf.status.follow)
+                && (oldSelf.status.follow.phase == 'Promoted'
+                || oldSelf.status.conditions.exists(c, c.reason in ['NotEmpty', 'FollowUnsupported'])))
+              fieldPath: .spec.follow
+              message: >-
+                follow can't be removed before the promotion: the cluster would accept no writes. Set follow.promote, or
+                delete the cluster
+            - rule: "!has(self.spec.follow) || !has(self.spec.bootstrap)"
+              fieldPath: .spec.follow
+              message: "set follow or bootstrap, not both: only a cluster that begins empty can follow"
+            - rule: >-
+                !has(self.spec.follow) || !has(self.spec.follow.auth) || (has(self.spec.auth)
+                && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
+              fieldPath: .spec.follow.auth
+              message: "follow.auth needs auth.managed or auth.secretName: the cluster gets the source's users"
             - rule: size(self.metadata.name) <= 40
               message: "metadata.name must be at most 40 characters: pod and DNS names are made from it"
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
@@ -1181,6 +1202,120 @@ spec:
                               description: >-
                                 The pod's service account, for example one with a role in the cloud. The default is
                                 the namespace's default.
+                follow:
+                  type: object
+                  required: [endpoints]
+                  description: >-
+                    Makes a new cluster a copy of a running etcd or KVCluster, its source, and keeps it up to date at the
+                    same revisions until it is promoted. The pod NAME-follower-0 does this. You can remove this section
+                    after the promotion.
+                  x-kubernetes-validations:
+                    - rule: "!has(self.tls) || self.endpoints.all(url, url.startsWith('https:'))"
+                      message: with tls, the endpoints must begin with https
+                  properties:
+                    endpoints:
+                      type: array
+                      minItems: 1
+                      maxItems: 16
+                      description: Client URLs of the source, such as https://etcd-0.example.com:2379.
+                      x-kubernetes-validations:
+                        - rule: self.all(url, url.startsWith('https:')) || self.all(url, url.startsWith('http:'))
+                          message: must be all http or all https
+                      items:
+                        type: string
+                        maxLength: 300
+                        x-kubernetes-validations:
+                          - rule: >-
+                              self.matches(r'^https?://([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\]):[1-9][0-9]{0,4}/?$')
+                              && int(self.find('[0-9]+/?$').find('[0-9]+')) <= 65535
+                            message: must be a URL with a port, such as https://etcd.example.com:2379
+                    tls:
+                      type: object
+                      required: [secretName]
+                      description: Certificates for the source. By default, public authorities are trusted.
+                      properties:
+                        secretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret with the source's authority in ca.crt, and a client certificate in tls.crt
+                            and tls.key if the source asks for one.
+                    auth:
+                      type: object
+                      required: [secretName]
+                      description: The login, if the source has authentication on. It needs spec.auth.
+                      properties:
+                        secretName:
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                          description: >-
+                            Name of a Secret with the keys username and password, for a user of the source that has the
+                            role root. With spec.auth.managed, it must be root itself.
+                    passOn:
+                      type: boolean
+                      description: >-
+                        Whether writes and linearizable reads go to the source, so that clients can move over before the
+                        promotion. The default is true. Set false for a standby, which then serves reads without its
+                        source. If the source has authentication on, writes always need the promotion.
+                    promote:
+                      type: string
+                      enum: [Switch, Force]
+                      description: >-
+                        Set it to take over, once the cluster follows. Switch stops the source's writes and compares both
+                        sides first. Force doesn't touch the source, and loses the writes that have not arrived.
+                    maxPauseSeconds:
+                      type: integer
+                      format: int32
+                      minimum: 1
+                      maximum: 600
+                      description: A switch is refused if it would stop writes for longer. The default is 5.
+                    skipHashCheck:
+                      type: boolean
+                      description: Whether a switch goes ahead without comparing both sides. The default is false.
+                    resources:
+                      type: object
+                      description: Resources of the follower. By default, they follow from those of the members.
+                      properties:
+                        requests:
+                          type: object
+                          description: What the container needs.
+                          additionalProperties:
+                            x-kubernetes-int-or-string: true
+                            anyOf: [{type: integer}, {type: string}]
+                            pattern: '^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE]|[eE][0-9]+)?$'
+                        limits:
+                          type: object
+                          description: What the container may use at most.
+                          additionalProperties:
+                            x-kubernetes-int-or-string: true
+                            anyOf: [{type: integer}, {type: string}]
+                            pattern: '^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE]|[eE][0-9]+)?$'
+                    podTemplate:
+                      type: object
+                      description: Additions to the follower's pod.
+                      properties:
+                        metadata:
+                          type: object
+                          description: Labels and annotations.
+                          properties:
+                            labels:
+                              type: object
+                              maxProperties: 64
+                              description: More labels for the pod.
+                              x-kubernetes-validations:
+                                - rule: self.all(key, !key.startsWith('kvcluster.dev/') && !key.startsWith('app.kubernetes.io/'))
+                                  message: the operator sets the labels kvcluster.dev/* and app.kubernetes.io/*
+                              additionalProperties: {type: string}
+                            annotations:
+                              type: object
+                              maxProperties: 64
+                              description: More annotations for the pod.
+                              x-kubernetes-validations:
+                                - rule: self.all(key, !key.startsWith('kvcluster.dev/'))
+                                  message: the operator sets the annotations kvcluster.dev/*
+                              additionalProperties: {type: string}
                 bootstrap:
                   type: object
                   required: [restore]
@@ -1774,9 +1909,42 @@ spec:
                       type: string
                       format: date-time
                       description: When these fields were updated.
+                follow:
+                  type: object
+                  required: [phase]
+                  description: >-
+                    How spec.follow is going. The revisions are updated every 15 seconds at most. After the promotion,
+                    this stays as a record.
+                  properties:
+                    phase:
+                      type: string
+                      enum: [Filling, Following, Switching, Promoted, Stopped]
+                      description: Stopped means that no changes arrive at the moment.
+                    revision:
+                      type: integer
+                      format: int64
+                      description: The last revision that came from the source.
+                    sourceRevision:
+                      type: integer
+                      format: int64
+                      description: The revision at which the source was last seen.
+                    lagSeconds:
+                      type: integer
+                      format: int64
+                      description: >-
+                        The cluster has all that the source had this long ago. It is set between the fill and the promotion.
+                    message: {type: string, description: "What happens, or what is wrong."}
+                    switchGeneration:
+                      type: integer
+                      format: int64
+                      description: The generation of the spec for which a switch was asked. Each gets one try.
+                    checkTime:
+                      type: string
+                      format: date-time
+                      description: When these fields were updated.
                 conditions:
                   type: array
-                  maxItems: 16
+                  maxItems: 32
                   description: The state of the cluster. In scripts, wait for Ready.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

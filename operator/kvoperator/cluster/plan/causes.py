@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.model.backup import BACKUP_CONDITION
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, ConditionType, Reason
+from kvoperator.model.follow import FollowReason
 from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.observed import ExitCode, ObservedPod
 from kvoperator.model.status import from_timestamp
@@ -66,8 +67,8 @@ class _Found(NamedTuple):
 
 
 def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]) -> Condition:
-    """Ready is never AllGood while a condition of a lane is False."""
-    unwell = [one for one in of_lanes if one.status == ConditionStatus.FALSE]
+    """Ready is never AllGood while a condition of a lane is False, except for Following after a promotion."""
+    unwell = [one for one in of_lanes if one.status == "False" and one.reason != FollowReason.PROMOTED]
     problems = [one for one in unwell if one.type not in _WARNINGS]
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     causes = [_Found(one.reason.value, one.message) for one in faults]

@@ -118,6 +118,7 @@ class _Session:
     async def change(self, change: auth.AuthChange) -> None:
         self._world.say(f"operator: {change}")
         self._world._maybe_fail("member", is_after=False)
+        self._world._require(not self._world.follower.forbids_users(self._world), f"{change} while following")
         self._state().change(change)
         self._world._maybe_fail("member", is_after=True)
 

@@ -33,6 +33,7 @@ from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.fake_kube import FakeKube
+from kvtest.operator.follower import FOLLOW, FOLLOWER
 from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
@@ -365,6 +366,28 @@ class Administrator:
         world.change_spec({"backup": self.random.choice([BACKUP, {**BACKUP, "schedule": "@hourly"}, None])})
         return "changes spec.backup"
 
+    # -- following -------------------------------------------------------------
+
+    def _change_following(self) -> str:
+        world, follower = self.world, self.world.follower
+        if "follow" not in self._cluster()["spec"]:
+            return ""
+        kind = self.random.choice(["pod", "workload", "source", "refuse", "settings", "promote", "promote"])
+        if kind in ("pod", "workload"):
+            resource, name = (PODS, f"{FOLLOWER}-0") if kind == "pod" else (STATEFUL_SETS, FOLLOWER)
+            if (live := world.kube.find(resource, NAMESPACE, name)) is not None:
+                world.kube.remove(resource, live)
+            return f"deletes the follower's {kind}"
+        if kind == "source":
+            follower.is_source_up = not follower.is_source_up
+        elif kind == "refuse":
+            follower.refuses = "" if follower.refuses else "the hashes differ"
+        elif kind == "settings":
+            follower.change(world, maxPauseSeconds=self.random.randint(1, 9))
+        else:
+            follower.change(world, promote=self.random.choice(["Switch", "Switch", "Force", None]))
+        return f"changes following: {kind}"
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -403,6 +426,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "change a password": Administrator._change_secret,
     "change TLS": lambda administrator: change_tls(administrator.world),
     "change backups": Administrator._change_backups,
+    "change following": Administrator._change_following,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
@@ -415,7 +439,7 @@ async def spend_day(seed: int, steps: int = 300) -> None:
     Raises:
         InvariantError: a rule was broken, or the cluster neither recovers nor says how to help it.
     """
-    world = World(seed, replicas=3)
+    world = World(seed, replicas=3, spec={"follow": dict(FOLLOW)} if seed % 4 == 3 else None)
     try:
         await _spend_day(world, steps)
     except (InvariantError, AssertionError) as error:
@@ -438,7 +462,8 @@ async def _spend_day(world: World, steps: int) -> None:
             world.set_replicas(world.random.choice([1, 3, 5]))
     await recover(administrator)
     for _ in range(30):
-        if not (problem := unmet_promise(world) or world.archiver.unmet_promise(world)):
+        problem = unmet_promise(world) or world.archiver.unmet_promise(world)
+        if not (problem := problem or world.follower.unmet_promise(world)):
             return
         world.now_s += 5
         world.run_controllers()
@@ -464,6 +489,7 @@ async def recover(administrator: Administrator) -> None:
         if "the old and the new way" in world.condition("Ready").get("message", ""):
             world.now_s += 180  # a change of TLS gives clients this long
         try:
+            world.follower.finish(world)
             await world.settle(passes)
             break
         except InvariantError as error:

@@ -39,6 +39,7 @@ from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.copies import become_copy
+from kvtest.operator.follower import FOLLOW, SOURCE_LOGIN
 from kvtest.operator.tls import own_secrets, run_cert_manager
 from kvtest.operator.world import (
     CRASHING_VERSION,
@@ -583,6 +584,48 @@ async def _life_of_backups(world: FailpointWorld) -> None:
     _require(counts == (2, [2]), f"starts of the archiver, and its snapshots: {counts}")
 
 
+async def _until_following(world: FailpointWorld, reason: str) -> None:
+    for _ in range(MAX_PASSES):
+        await world.turn()
+        shown = world.condition("Following")
+        is_new = shown.get("observedGeneration") == world.status().get("observedGeneration")
+        if shown.get("reason") == reason and is_new:
+            return
+    raise InvariantError(f"not {reason}: {world.describe()}")
+
+
+def _log_in_to_source(world: FailpointWorld) -> None:
+    world.follower.source_password = "theirs"
+    set_secret(world, SOURCE_LOGIN, {"username": "root", "password": "theirs"})
+    add_user(world)
+
+
+def _life_of_follower(*promotions: str) -> Callable[[FailpointWorld], Coroutine[Any, Any, None]]:
+    """All promotions but the last are refused."""
+
+    async def live_it(world: FailpointWorld) -> None:
+        follower = world.follower
+        await _until_following(world, "Following")
+        for left, promotion in reversed(list(enumerate(reversed(promotions)))):
+            follower.refuses = "the hashes differ" if left else ""
+            follower.change(world, promote=promotion)
+            await _until_following(world, "SwitchRefused" if left else "Promoted")
+            if left:
+                follower.change(world, promote=None)
+                await _until_following(world, "Following")
+        world.change_spec({"follow": None})
+        await world.until_settled()
+        for _ in range(MAX_PASSES):
+            if not (problem := follower.unmet_promise(world) or unmet_promise(world)):
+                break
+            await world.turn()
+        _require(not problem, problem)
+        counts = follower.starts, follower.tries
+        _require(counts == (1, promotions.count("Switch")), f"starts of the follower, and switches: {counts}")
+
+    return live_it
+
+
 _MANAGED_AUTH: Final = {"auth": {"managed": True}}
 _FROM_SNAPSHOT: Final = {"bootstrap": {"restore": {"snapshotRef": {"name": SNAPSHOT}}}}
 _DELETE_VOLUMES: Final = {"storage": {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}}
@@ -744,6 +787,22 @@ OPERATIONS: Final = (
         replicas=1,
         spec={"backup": BACKUP, "bootstrap": {"restore": {"archive": BACKUP["target"]}}},
         run=_until_backed_up,
+    ),
+    Operation(
+        name="follow: fill, be refused, switch",
+        begin=_nothing,
+        replicas_before=0,
+        replicas=1,
+        spec={"follow": FOLLOW},
+        run=_life_of_follower("Switch", "Switch"),
+    ),
+    Operation(
+        name="follow: copy the users, promote by force",
+        begin=_log_in_to_source,
+        replicas_before=0,
+        replicas=1,
+        spec={"follow": {**FOLLOW, "auth": {"secretName": SOURCE_LOGIN}}, **_MANAGED_AUTH},
+        run=_life_of_follower("Force"),
     ),
     Operation(name="take a snapshot", begin=_ask_for_snapshot, replicas=3, run=_take_snapshot),
     Operation(

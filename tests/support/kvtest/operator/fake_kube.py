@@ -220,9 +220,10 @@ class FakeKube:
         return self._objects.get((resource.plural, namespace, name))
 
     def all(self, resource: ResourceType, namespace: str) -> Iterator[Manifest]:
-        """Leaves out the archiver's pod, because callers take every pod for a member's."""
+        """Leaves out the pods of archiver and follower, because callers take every pod for a member's."""
+        others = ("-archiver-0", "-follower-0")
         for plural, space, name in sorted(self._objects):
-            if (plural, space) == (resource.plural, namespace) and not name.endswith("-archiver-0"):
+            if (plural, space) == (resource.plural, namespace) and not name.endswith(others):
                 yield self._objects[plural, space, name]
 
     def put(self, resource: ResourceType, manifest: Manifest) -> Manifest:

@@ -19,6 +19,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.events import EventRecorder
+from kvoperator.clients.following import FollowingApi
 from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
@@ -56,6 +57,7 @@ from kvoperator.user.status import USERS
 from kvtest.operator.accounts import Accounts, simulated_accounts
 from kvtest.operator.archiver import WORKLOAD, SimulatedArchiver
 from kvtest.operator.fake_kube import FakeKube
+from kvtest.operator.follower import FOLLOWER, SimulatedFollower
 
 __all__ = ["InvariantError", "OperatorCrashError", "World", "on_lost_node"]
 
@@ -158,6 +160,7 @@ class World:
         self.cluster: Cluster | None = None
         self.accounts = Accounts()
         self.archiver = SimulatedArchiver()
+        self.follower = SimulatedFollower()
         self.disks: dict[str, Disk | None] = {}
         self.processes: dict[str, Process] = {}
         """The running members, by pod uid."""
@@ -331,7 +334,7 @@ class World:
         return sum(one in healthy for one in voters) >= len(voters) // 2 + 1
 
     def _check_write(self, verb: str, plural: str, obj: Manifest | None) -> None:
-        if (obj or {}).get("metadata", {}).get("name", "").startswith(WORKLOAD):
+        if (obj or {}).get("metadata", {}).get("name", "").startswith((WORKLOAD, FOLLOWER)):
             return
         if verb == "delete" and plural == "persistentvolumeclaims" and obj is not None:
             self._check_volume(obj, "is deleted")
@@ -916,6 +919,7 @@ class World:
                 self.run_kubelet(live)
         self.elect()
         self.archiver.run(self)
+        self.follower.run(self)
 
     async def step(self) -> None:
         """Do one random thing."""
@@ -993,6 +997,9 @@ class FakeMembers:
         self, endpoints: Sequence[str], credentials: Credentials | None
     ) -> AbstractAsyncContextManager[AccountsApi]:
         return self._world.open_accounts(credentials)
+
+    def following(self, endpoints: Sequence[str]) -> AbstractAsyncContextManager[FollowingApi]:
+        return self._world.follower.session(self._world, self._credentials)
 
     def _process(self, ordinal: int) -> Process | None:
         pod = self._world.kube.find(PODS, NAMESPACE, names.pod_name(NAME, ordinal))

@@ -20,6 +20,7 @@ from kvoperator.errors import MemberError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import auth, names
 from kvoperator.model.auth import ROOT
+from kvoperator.model.follow import is_following
 
 __all__ = ["LANE"]
 
@@ -39,6 +40,8 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.AuthAction]:
         logins = await _find_logins(context, tools, secrets)
     except MemberError:
         logins = None
+    if logins is not None and is_following(spec.follow, observed.status):
+        return plan.plan_following(context, secrets, logins, await _password_of_followed(context, tools))
     return plan.plan_members(context, secrets, logins)
 
 
@@ -75,7 +78,8 @@ async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets
             # This pass has logged in already, and each login costs a member a bcrypt hash.
             return plan.Logins(is_enabled=True, password=secrets.applied_password)
         known = [secrets.applied_password, secrets.next_password, secrets.wanted_password]
-        for password in dict.fromkeys([*known, *await _passwords_of_source(context, tools)]):
+        known += [*await _passwords_of_source(context, tools), await _password_of_followed(context, tools)]
+        for password in dict.fromkeys(known):
             if password and await accounts.accepts(ROOT, password):
                 return plan.Logins(is_enabled=True, password=password)
     return plan.Logins(is_enabled=True, has_root_certificate=await _has_root_certificate(context, tools))
@@ -95,6 +99,16 @@ async def _passwords_of_source(context: Context, tools: Tools) -> list[str]:
         for name in (auth.login_secret_name(source), auth.root_secret_name(source))
     ]
     return [content_of(secret).get("password", b"").decode(errors="replace") for secret in found]
+
+
+async def _password_of_followed(context: Context, tools: Tools) -> str:
+    follow = context.spec.follow
+    if follow is None or follow.auth_secret is None:
+        return ""
+    content = content_of(await tools.kube.get(SECRETS, context.observed.namespace, follow.auth_secret))
+    password = content.get("password", b"")
+    is_usable = content.get("username") == ROOT.encode() and not auth.password_problem(password)
+    return password.decode() if is_usable else ""
 
 
 async def _has_root_certificate(context: Context, tools: Tools) -> bool:

@@ -10,6 +10,7 @@ from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
 from kvoperator.model.auth import AUTH_CONDITION, ROOT, login_secret_name, password_problem
 from kvoperator.model.conditions import Condition, ConditionStatus, condition
+from kvoperator.model.follow import awaits_fill
 from kvoperator.model.spec import Retention
 
 __all__ = [
@@ -20,6 +21,7 @@ __all__ = [
     "SetUpRoot",
     "WriteSecret",
     "login_secret",
+    "plan_following",
     "plan_members",
     "plan_secrets",
     "root_secret",
@@ -36,6 +38,7 @@ class AuthReason(StrEnum):
     SECRET_INVALID = "RootSecretInvalid"
     NAME_TAKEN = "NameTaken"
     PASSWORD_DRIFTED = "PasswordDrifted"
+    NOT_PROMOTED = "NotPromoted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +174,32 @@ def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) 
         return _step(context, SetUpRoot(secrets, logins, is_drift=False), "changing the password of root")
     message = f"authentication is on; the password of root is in Secret {name}"
     return Proposal(conditions=(_condition(context, True, AuthReason.ENABLED, message),))
+
+
+def plan_following(
+    context: Context, secrets: RootSecrets, logins: Logins, source_password: str
+) -> Proposal[AuthAction]:
+    """Until the promotion, root has the source's password. Only the Secrets are changed, to match it."""
+    password = logins.password if logins.is_enabled else source_password
+    if password is None:
+        message = (
+            "the members have the users of the source, and refuse each password that the operator has. Put "
+            "that of the source's root into the Secret that spec.follow.auth.secretName names"
+        )
+        return _problem(context, AuthReason.PASSWORD_DRIFTED, message)
+    if password and password != secrets.applied_password:
+        # Unless the user has chosen another password, root keeps this one after the promotion.
+        wanted, secret = secrets.wanted, login_secret(context, password, secrets.applied)
+        if wanted and _is_own(context, wanted) and secrets.wanted_password == secrets.applied_password:
+            secret = root_secret(context, password, wanted)
+        return _step(context, WriteSecret(secret), f"writing Secret {secret['metadata']['name']}")
+    if logins.is_enabled:
+        message = "authentication is on, with the users of the source"
+        return Proposal(conditions=(_condition(context, True, AuthReason.ENABLED, message),))
+    if awaits_fill(context.spec.follow, context.observed.status):
+        return _problem(context, AuthReason.PENDING, "waiting for the users of the source")
+    message = "the source has no authentication, so it is turned on after the promotion"
+    return _problem(context, AuthReason.NOT_PROMOTED, message)
 
 
 def _condition(

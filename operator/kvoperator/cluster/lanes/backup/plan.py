@@ -3,16 +3,18 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final
+from typing import Any
 
+from kvoperator.cluster.lanes import single_pod
+from kvoperator.cluster.lanes.single_pod import Apply, Delete, change, correction, deletion
 from kvoperator.cluster.plan.changes import Change
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.manifests.agent import storage_of, uri_of
 from kvoperator.manifests.archiver import Archiver, selector_labels
-from kvoperator.manifests.metadata import Manifest, drift
-from kvoperator.model import names
+from kvoperator.manifests.metadata import Manifest
 from kvoperator.model.backup import ANNOTATION_BACKUP_NOW
 from kvoperator.model.backup_status import ArchiverReport
+from kvoperator.model.follow import awaits_fill
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.places import VolumeFile
 from kvoperator.model.status import OperationType, from_timestamp
@@ -30,23 +32,6 @@ __all__ = [
     "shown_location",
     "status_before",
 ]
-
-_REST_S: Final = 2.0
-"""Seconds between two corrections of an object. Another program may change it back each time."""
-
-
-@dataclass(frozen=True, slots=True)
-class Apply:
-    manifest: Manifest
-    version: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class Delete:
-    kind: str
-    name: str
-    uid: str
-    is_forced: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +65,8 @@ def archiver_of(context: Context) -> Archiver | None:
     cluster_id = observed.status.cluster_id
     if backup is None or cluster_id is None or ChildKind.CLIENT_SERVICE not in observed.children:
         return None
+    if awaits_fill(context.spec.follow, observed.status):
+        return None
     return Archiver(
         cluster=observed.name,
         namespace=observed.namespace,
@@ -100,17 +87,7 @@ def is_suspended(context: Context) -> bool:
 
 
 def is_own(context: Context, obj: Manifest) -> bool:
-    """Judged by labels, because an object that was restored from a backup has lost its owner."""
-    wanted = selector_labels(context.observed.name)
-    spec = obj.get("spec") or {}
-    selector = spec.get("selector") or spec.get("podSelector") or {}
-    is_managed = any(one.get("uid") == context.observed.uid for one in _owners(obj))
-    labels = obj["metadata"].get("labels") or {}
-    return is_managed or wanted.items() <= labels.items() or selector == {"matchLabels": wanted}
-
-
-def _owners(obj: Manifest) -> list[Manifest]:
-    return obj["metadata"].get("ownerReferences") or []
+    return single_pod.is_own(obj, context.observed.uid, selector_labels(context.observed.name))
 
 
 def shown_location(archiver: Archiver, location: str = "") -> str:
@@ -133,76 +110,40 @@ def changes(context: Context, found: Found) -> Iterator[Change[Action]]:
     if context.spec.backup is None:
         for obj in (found.workload, found.policy):
             if obj is not None and is_own(context, obj):
-                yield from _deletion(obj, "spec.backup was removed")
+                yield from deletion(obj, "spec.backup was removed")
         return
     archiver = archiver_of(context)
     if archiver is None or (found.workload is not None and not is_own(context, found.workload)):
         return
     if found.policy is None or is_own(context, found.policy):
         if context.spec.closes_peer_port:
-            yield from _correction(archiver.network_policy(context.observed.operator_namespace), found.policy)
+            yield from correction(archiver.network_policy(context.observed.operator_namespace), found.policy)
         elif found.policy is not None:
-            yield from _deletion(found.policy, "spec.networkPolicy.enabled is false")
+            yield from deletion(found.policy, "spec.networkPolicy.enabled is false")
     before = status_before(context, archiver)
     wanted = archiver.stateful_set(
         replicas=0 if is_suspended(context) else 1,
         secrets_hash=found.secrets_hash,
         last_proof=before.get("lastProofTime", ""),
     )
-    yield from _correction(wanted, found.workload)
+    yield from correction(wanted, found.workload)
     if found.pod is not None and found.workload is not None:
         yield from _of_pod(context, found.pod, found.workload, before.get("lastRequest", ""))
 
 
 def _of_pod(context: Context, pod: Manifest, workload: Manifest, done: str) -> Iterator[Change[Action]]:
-    metadata, template = pod["metadata"], workload["spec"]["template"]["metadata"]
+    metadata = pod["metadata"]
     name, uid, annotations = metadata["name"], metadata["uid"], metadata.get("annotations") or {}
     if "deletionTimestamp" in metadata:
         timeout_s = context.spec.lost_node_timeout_s or inf
         if context.now_s - from_timestamp(metadata["deletionTimestamp"]) > timeout_s:
-            yield _change(Delete("Pod", name, uid, True), name, f"deleting pod {name}: its node is lost")
-    elif not is_own(context, pod):
-        # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
-        if names.ANNOTATION_SPEC_HASH in annotations and not _owners(pod):
-            yield _change(Delete("Pod", name, uid), name, f"replacing pod {name}: it has lost its labels")
-    elif annotations.get(names.ANNOTATION_SPEC_HASH) != (template.get("annotations") or {}).get(
-        names.ANNOTATION_SPEC_HASH
-    ):
-        yield _change(Delete("Pod", name, uid), name, f"replacing pod {name}: its settings have changed")
-    else:
+            yield change(Delete("Pod", name, uid, True), name, f"deleting pod {name}: its node is lost")
+    elif replacing := single_pod.replacement(pod, workload, is_own_pod=is_own(context, pod)):
+        yield replacing
+    elif is_own(context, pod):
         # Remove a request that is done, or the container would repeat it after a restart.
         request = context.observed.annotations.get(ANNOTATION_BACKUP_NOW, "").strip()
         wanted = request if request not in ("", done) else None
         if annotations.get(ANNOTATION_BACKUP_NOW) != wanted:
             verb = "asking for a snapshot at" if wanted else "removing the last request from"
-            yield _change(PassRequest(name, uid, wanted), f"{name}/request", f"{verb} pod {name}")
-
-
-def _correction(wanted: Manifest, live: Manifest | None) -> Iterator[Change[Action]]:
-    kind, name = wanted["kind"], wanted["metadata"]["name"]
-    if live is None:
-        yield _change(Apply(wanted, None), kind, f"creating {kind} {name}", is_routine=False)
-    elif "deletionTimestamp" not in live["metadata"] and drift(wanted, live) is not None:
-        yield _change(Apply(wanted, live["metadata"]["resourceVersion"]), kind, f"updating {kind} {name}")
-
-
-def _deletion(obj: Manifest, why: str) -> Iterator[Change[Action]]:
-    kind, metadata = obj["kind"], obj["metadata"]
-    if "deletionTimestamp" not in metadata:
-        action = Delete(kind, metadata["name"], metadata["uid"])
-        yield _change(action, kind, f"deleting {kind} {action.name}: {why}", is_routine=False)
-
-
-def _change(action: Action, subject: str, description: str, *, is_routine: bool = True) -> Change[Action]:
-    # Each request names the version or uid that was read, so none needs a second look.
-    is_update = isinstance(action, Apply) and action.version is not None
-    return Change(
-        action=action,
-        subject=subject,
-        description=description,
-        needs_second_look=False,
-        is_optional=True,
-        is_routine=is_routine,
-        repeat_after_s=inf if is_update else _REST_S,
-        rest_s=_REST_S,
-    )
+            yield change(PassRequest(name, uid, wanted), f"{name}/request", f"{verb} pod {name}")

@@ -14,6 +14,7 @@ from kvoperator.cluster.lanes.backup.plan import (
     shown_location,
     status_before,
 )
+from kvoperator.cluster.lanes.single_pod import container_in
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.backup import (
@@ -140,8 +141,7 @@ def _time(time_ms: int) -> str:
 
 def container_of(pod: Mapping[str, Any] | None) -> Mapping[str, Any]:
     """The status of the archiver's container. The pod may have sidecars."""
-    statuses = ((pod or {}).get("status") or {}).get("containerStatuses") or ()
-    return next((one for one in statuses if one.get("name") == ARCHIVER_CONTAINER), {})
+    return container_in(pod, ARCHIVER_CONTAINER)
 
 
 def _judge(
