@@ -1,0 +1,331 @@
+"""`spec.follow` in the simulated Kubernetes."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from kvoperator.clients.kube import CLUSTERS, EVENTS, PODS, SERVICES, STATEFUL_SETS, Manifest
+from kvoperator.model.follow import FollowReport, Stage
+from kvoperator.model.status import to_timestamp
+from kvtest.operator.accounts import add_user, read_secret, set_secret, unmet_promise, user_condition
+from kvtest.operator.archiver import BACKUP
+from kvtest.operator.follower import FOLLOW, FOLLOWER, SOURCE_LOGIN
+from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
+
+SECURE = {"endpoints": ["https://etcd:2379"], "tls": {"secretName": "theirs"}}
+LOGIN = {"auth": {"secretName": SOURCE_LOGIN}}
+
+
+async def run(world: World, passes: int = 8, step_s: float = 3) -> None:
+    for _ in range(passes):
+        world.now_s += step_s
+        world.run_controllers()
+        await world.operator_pass()
+
+
+def new_world(follow: dict[str, Any] | None = None, **spec: Any) -> World:
+    return World(1, replicas=1, spec={"follow": {**FOLLOW, **(follow or {})}, **spec})
+
+
+async def following(follow: dict[str, Any] | None = None, **spec: Any) -> World:
+    world = new_world(follow, **spec)
+    await world.settle()
+    assert shown(world) == ("AllGood", "Following")
+    return world
+
+
+def shown(world: World) -> tuple[str, str | None]:
+    """The columns STATUS and FOLLOW of `kubectl get`."""
+    return world.condition("Ready")["reason"], world.status().get("follow", {}).get("phase")
+
+
+def message(world: World) -> str:
+    text: str = world.status()["follow"]["message"]
+    assert text == world.condition("Following")["message"]
+    return text
+
+
+def pod(world: World) -> Manifest:
+    found = world.follower.pod(world)
+    assert found is not None
+    return found
+
+
+def container(world: World) -> Manifest:
+    return pod(world)["spec"]["containers"][0]
+
+
+def workload(world: World) -> Manifest | None:
+    return world.kube.find(STATEFUL_SETS, NAMESPACE, FOLLOWER)
+
+
+def member_pods(world: World) -> list[str]:
+    return [one["metadata"]["uid"] for one in world.kube.all(PODS, NAMESPACE)]
+
+
+async def test_a_whole_move_restarts_nothing_and_warns_of_nothing() -> None:
+    world = await following()
+    members = member_pods(world)
+    (member,) = world.kube.all(PODS, NAMESPACE)
+    assert {"name": "ETCD_WAIT_FOR_FILL", "value": "true"} in member["spec"]["containers"][0]["env"]
+    assert (
+        world.status()["follow"].items() >= {"revision": 100, "sourceRevision": 100, "lagSeconds": 0}.items()
+    )
+    world.follower.change(world, promote="Switch")
+    await run(world, 1)
+    assert shown(world) == ("Switching", "Switching")
+    await run(world)
+    assert (shown(world), workload(world)) == (("AllGood", "Promoted"), None)
+    assert world.condition("Following")["status"] == "False"
+
+    # A manifest keeps the section for a while, loses it, and gets it back when a commit is reverted.
+    for follow in ({**FOLLOW, "promote": "Switch", **SECURE}, None, FOLLOW):
+        world.change_spec({"follow": follow})
+        await run(world, 4)
+        before = world.kube.writes
+        await run(world, 4, 100)
+        assert (shown(world), workload(world), world.kube.writes) == (("AllGood", "Promoted"), None, before)
+        assert bool(world.condition("Following")) == (follow is not None)
+    assert (member_pods(world), world.follower.starts) == (members, 1)
+    assert [one["message"] for one in world.kube.all(EVENTS, NAMESPACE) if one["type"] == "Warning"] == []
+
+
+@pytest.mark.parametrize(("writes", "is_up", "most"), [(0, True, 0), (1, True, 20), (0, False, 5)])
+async def test_five_minutes_cause_few_writes(writes: int, is_up: bool, most: int) -> None:
+    world = await following()
+    world.follower.is_source_up = is_up
+    await run(world, 2, 20)
+    before = world.kube.writes
+    for _ in range(60):
+        world.follower.source_revision += writes
+        await run(world, 1, 5)
+    assert world.kube.writes - before <= most
+    assert world.status()["follow"]["revision"] >= world.follower.source_revision - 3
+    assert is_up or world.status()["follow"]["lagSeconds"] >= 280
+
+
+async def test_a_refused_switch_is_shown_and_not_repeated() -> None:
+    world = await following()
+    world.follower.refuses = "the hashes differ"
+    world.follower.change(world, promote="Switch")
+    await run(world)
+    world.restart_operator()
+    await run(world, 8, 100)
+    assert (shown(world), world.follower.tries) == (("SwitchRefused", "Following"), 1)
+    assert "the hashes differ" in world.condition("Ready")["message"]
+    world.follower.refuses = ""
+    world.follower.change(world, skipHashCheck=True)
+    await run(world)
+    assert shown(world) == ("AllGood", "Promoted")
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["the operator's", "a person's"])
+async def test_without_promote_only_the_operators_own_request_is_withdrawn(is_own: bool) -> None:
+    world = await following()
+    follower = world.follower
+    follower.is_stalled, follower.state = True, replace(follower.state, switch_id=7, is_own_switch=is_own)
+    await run(world, 2, 1)
+    follower.is_stalled = False
+    await run(world)
+    assert shown(world) == ("AllGood", "Following" if is_own else "Promoted")
+
+
+async def test_a_source_that_is_gone_needs_force() -> None:
+    world = await following({"passOn": False})
+    assert "--no-pass-on" in container(world)["args"]
+    world.follower.is_source_up = False
+    world.follower.state = replace(world.follower.state, source_revision=103)
+    world.follower.change(world, promote="Switch")
+    await run(world, 12)
+    assert (shown(world), world.follower.state.switch_id) == (("FollowInterrupted", "Stopped"), 0)
+    assert "the source doesn't answer" in message(world)
+    assert "set spec.follow.promote to Force" in message(world)
+    world.follower.change(world, promote="Force")
+    await run(world)
+    assert shown(world) == ("AllGood", "Promoted")
+    assert world.status()["follow"].items() >= {"revision": 100, "sourceRevision": 103}.items()
+
+
+@pytest.mark.parametrize("promote", ["Switch", "Force"])
+async def test_a_new_cluster_from_an_old_manifest_leaves_the_source_alone(promote: str) -> None:
+    world = new_world({"promote": promote})
+    await run(world, 20)
+    assert (shown(world), workload(world)) == (("PromoteTooEarly", "Stopped"), None)
+    world.follower.change(world, promote=None)
+    await world.settle()
+
+
+async def test_a_promoted_cluster_without_its_status_stays_promoted() -> None:
+    world = await following()
+    world.follower.change(world, promote="Switch")
+    await run(world)
+    (cluster,) = world.kube.all(CLUSTERS, NAMESPACE)
+    world.kube.update(CLUSTERS, cluster, lambda one: one.pop("status"))
+    await run(world, 12)
+    assert (shown(world), world.follower.starts) == (("AllGood", "Promoted"), 1)
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"),
+    [
+        (FollowReport(stage=Stage.NONE, revision=9), "NotEmpty"),
+        (FollowReport(stage=Stage.UNSUPPORTED), "FollowUnsupported"),
+    ],
+)
+async def test_a_cluster_that_cannot_follow_gets_no_follower(state: FollowReport, reason: str) -> None:
+    world = World(1, replicas=1)
+    await world.settle()
+    members, world.follower.state = member_pods(world), state
+    world.change_spec({"follow": FOLLOW})
+    await run(world)
+    assert (shown(world), workload(world)) == ((reason, "Stopped"), None)
+    world.change_spec({"follow": None})
+    await run(world)
+    assert (shown(world), world.condition("Following"), member_pods(world)) == (
+        ("AllGood", None),
+        {},
+        members,
+    )
+
+
+async def test_the_follower_stays_if_the_section_is_removed_too_early() -> None:
+    world = await following()
+    world.change_spec({"follow": None})
+    await run(world)
+    assert shown(world) == ("FollowRemoved", "Stopped")
+    world.change_spec({"follow": FOLLOW})
+    await run(world)
+    assert (shown(world), world.follower.starts) == (("AllGood", "Following"), 1)
+
+
+async def test_scaling_keeps_the_follower_and_hibernation_stops_it() -> None:
+    world = await following()
+    world.set_replicas(3)
+    await world.settle()
+    assert world.follower.starts == 1
+    world.change_spec({"hibernated": True})
+    await run(world, 20)
+    assert (shown(world), world.follower.pod(world)) == (("Hibernated", "Stopped"), None)
+    world.follower.source_revision = 200
+    world.change_spec({"hibernated": False})
+    await world.settle()
+    assert world.status()["follow"]["revision"] == 200
+
+
+async def test_backups_begin_after_the_fill() -> None:
+    world = new_world(backup=BACKUP)
+    world.follower.is_source_up = False
+    await run(world, 25)
+    assert (shown(world), world.archiver.starts) == (("FollowInterrupted", "Stopped"), 0)
+    world.follower.is_source_up = True
+    await run(world, 12)
+    assert (shown(world), world.archiver.unmet_promise(world)) == (("AllGood", "Following"), "")
+
+
+async def test_authentication_and_users_wait_for_the_promotion() -> None:
+    world = new_world(auth={"managed": True})
+    add_user(world)
+    await run(world, 30)
+    assert shown(world) == ("NotPromoted", "Following")
+    assert world.kube.find(SERVICES, NAMESPACE, NAME) is None
+    assert "until it is promoted" in user_condition(world)["message"]
+    world.follower.change(world, promote="Switch")
+    await run(world, 15)
+    assert (shown(world), unmet_promise(world)) == (("AllGood", "Promoted"), "")
+
+
+@pytest.mark.parametrize("chosen", ["", "ours"])
+async def test_root_has_the_password_of_the_source_until_the_promotion(chosen: str) -> None:
+    world = new_world(LOGIN, auth={"managed": True})
+    if chosen:
+        set_secret(world, "demo-root", {"username": "root", "password": chosen})
+    for password in ("first", "second"):
+        world.follower.source_password = password
+        set_secret(world, SOURCE_LOGIN, {"username": "root", "password": password})
+        await run(world, 20, 30)
+        assert shown(world) == ("AllGood", "Following")
+        assert read_secret(world, "demo-root-applied")["password"] == password
+    assert world.follower.starts == 2
+    world.follower.change(world, promote="Switch")
+    await run(world)
+    assert (world.accounts.passwords["root"], unmet_promise(world)) == (chosen or "second", "")
+
+
+@pytest.mark.parametrize(
+    ("follow", "name", "content", "text"),
+    [
+        (SECURE, "other", {}, "Secret theirs (spec.follow.tls) does not exist"),
+        (SECURE, "theirs", {"ca.crt": "a", "tls.crt": "b"}, "both tls.crt and tls.key"),
+        (LOGIN, SOURCE_LOGIN, {"username": "root"}, "needs the keys username and password"),
+        (LOGIN, SOURCE_LOGIN, {"username": "admin", "password": "a"}, "must be root"),
+    ],
+)
+async def test_a_wrong_secret_is_named(
+    follow: Manifest, name: str, content: dict[str, str], text: str
+) -> None:
+    world = new_world(follow, auth={"managed": True})
+    set_secret(world, name, content)
+    await run(world, 20)
+    assert (shown(world), workload(world)) == (("FollowerFailed", "Stopped"), None)
+    assert text in message(world)
+
+
+async def test_the_pod_gets_the_certificates_of_both_sides_and_the_users_additions() -> None:
+    additions = {"podTemplate": {"metadata": {"labels": {"egress": "yes"}}}, "maxPauseSeconds": 9}
+    world = new_world({**SECURE, **additions}, tls={"managed": True}, resources={"limits": {"memory": "4Gi"}})
+    set_secret(world, "theirs", {"ca.crt": "a", "ca.key": "private"})
+    await world.settle()
+    flags = dict(one.partition("=")[::2] for one in container(world)["args"])
+    assert set(flags) == {
+        "--from",
+        "--endpoints",
+        "--max-pause",
+        "--from-cacert",
+        "--cacert",
+        "--cert",
+        "--key",
+    }
+    assert flags["--endpoints"].startswith("https://demo.$(POD_NAMESPACE).svc:2379,")
+    assert "ca.key" not in str(pod(world))
+    assert pod(world)["metadata"]["labels"]["egress"] == "yes"
+    assert container(world)["resources"]["limits"] == {"memory": "1Gi"}
+    set_secret(world, "theirs", {"ca.crt": "renewed"})
+    await run(world, 5, 100)
+    assert world.follower.starts == 1
+
+
+@pytest.mark.parametrize(
+    ("state", "text"),
+    [
+        (
+            {"terminated": {"exitCode": 1, "message": "a log\nError: the source was restored\n"}},
+            "1: the source was",
+        ),
+        ({"terminated": {"exitCode": 137, "reason": "OOMKilled"}}, "Raise spec.follow.resources"),
+        ({"waiting": {"reason": "ErrImagePull", "message": "not found"}}, "ErrImagePull: not found"),
+    ],
+)
+async def test_a_failed_follower_is_explained(state: Manifest, text: str) -> None:
+    world = await following()
+    world.follower.show(world, {"state": state})
+    await run(world, 1)
+    assert shown(world) == ("FollowerFailed", "Stopped")
+    assert text in message(world)
+
+
+async def test_a_follower_on_a_lost_node_is_replaced() -> None:
+    world = await following()
+    running = {"state": {"running": {"startedAt": to_timestamp(world.now_s)}}}
+    world.follower.show(world, running, conditions=on_lost_node(world.now_s))
+    await run(world)
+    assert (shown(world), world.follower.starts) == (("AllGood", "Following"), 2)
+
+
+async def test_a_stateful_set_of_somebody_else_is_left_alone() -> None:
+    world = new_world()
+    metadata = {"name": FOLLOWER, "namespace": NAMESPACE}
+    theirs = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": {"replicas": 0}}
+    world.kube.put(STATEFUL_SETS, theirs)
+    await run(world, 20)
+    assert "which it did not make" in message(world)
+    assert (workload(world) or {})["spec"] == {"replicas": 0}

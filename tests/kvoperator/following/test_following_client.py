@@ -1,0 +1,55 @@
+"""The operator's requests about following, with real members and a real follower."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from kvclient.aio import Client
+from kvoperator.clients.member import MemberClient
+from kvoperator.errors import MemberRefusedError
+from kvoperator.model.follow import FollowReport, Stage
+from kvtest.following import following
+from kvtest.processes import ClusterProcesses
+
+
+@pytest.mark.slow
+async def test_a_switch_is_asked_for_withdrawn_and_made(tmp_path: Path) -> None:
+    def cluster(name: str) -> ClusterProcesses:
+        (tmp_path / name).mkdir()
+        return ClusterProcesses(tmp_path / name, flags={"election-timeout": "10000"}, token=name)
+
+    async def report() -> FollowReport:
+        async with MemberClient().following(new.endpoints) as api:
+            return await api.report()
+
+    async def ask() -> None:
+        async with MemberClient().following(new.endpoints) as api:
+            await api.ask_switch(skips_hash=False)
+
+    with cluster("old") as old, cluster("new") as new:
+        async with (
+            Client(old.endpoints, timeout_s=60) as source,
+            Client(new.endpoints, timeout_s=60) as target,
+        ):
+            revision = (await source.put("key", "value")).header.revision
+            empty = await report()
+            assert (empty.stage, empty.has_own_data) == (Stage.NONE, False)
+            with pytest.raises(MemberRefusedError, match="follows no source"):
+                await ask()
+            async with following(source, target):
+                found = await report()
+                assert (found.stage, found.revision) == (Stage.FOLLOWING, revision)
+
+            await ask()
+            found = await report()
+            assert found.is_own_switch
+            async with MemberClient().following(new.endpoints) as api:
+                await api.withdraw_switch(found.switch_id, "not now")
+            found = await report()
+            assert (found.switch_id, found.refusal) == (0, "not now")
+
+            async with following(source, target) as follower:
+                await ask()
+                await asyncio.wait_for(follower, 90)
+            found = await report()
+            assert (found.stage, found.switched_revision, found.refusal) == (Stage.SWITCHED, revision, "")
