@@ -40,7 +40,7 @@ async def fill(member: MemberProcess) -> int:
     chance = random.Random(1)
     async with connect(member) as client:
         leases = [0, 0, *[(await client.lease.grant(ttl_s)).ID for ttl_s in (3000, 4000)]]
-        await client.lease.grant(5000)
+        await client.lease.grant(5000, lease_id=-5)
         for round_number in range(6):
             # Enough leaves for two levels of branches; values within a page, above it, and empty.
             puts = [
@@ -136,8 +136,9 @@ def test_everything_survives_the_way_to_kvcluster_and_back(etcd: Etcd, start: St
     async def shrink() -> None:
         """Make bbolt split, merge and free the pages that we wrote."""
         async with connect(last, ROOT) as client:
-            await client.put("/x", "z")
-            await client.compact((await client.delete(prefix("/1"))).header.revision, is_physical=True)
+            # The put comes last, because etcd 3.4 drops a deletion at the compact revision.
+            await client.delete(prefix("/1"))
+            await client.compact((await client.put("/x", "z")).header.revision, is_physical=True)
 
     asyncio.run(shrink())
     etcdctl(last, AS_ROOT, "snapshot", "save", back)
