@@ -67,7 +67,6 @@ def test_helm_pulls_every_chart_as_it_was_built(
     ("command", "setting", "error"),
     [
         ("build", "PARTS=charts,chart", "PARTS may name packages, .*, not chart"),
-        ("build", "PARTS=krew", "has no archive of kubectl-kv"),
         ("build", "TAG=v0.0.1", "the tag is v0.0.1, but kvnode.__version__ is"),
         ("build", "REGISTRY=http://localhost:5000", r"REGISTRY must be HOST\[:PORT\]"),
         ("build", "REGISTRY=team/images", "REGISTRY must be HOST"),
@@ -89,13 +88,17 @@ def test_a_mistake_is_named_and_deletes_nothing(
 
 
 def test_a_failed_part_does_not_stop_the_others(
-    need: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    need: Callable[[str], str],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     need("helm"), need("oras")
-    monkeypatch.setenv("PARTS", "images charts")
+    monkeypatch.setenv("PARTS", "images charts krew")
     monkeypatch.setenv("BUILD_FLAGS", "--no-such-flag")
-    with pytest.raises(SystemExit, match=r"the release is not complete\s+images: buildah"):
+    with pytest.raises(SystemExit, match="these parts failed: images krew"):
         main(["build"], tmp_path)
+    assert "has no archive of kubectl-kv" in capsys.readouterr().err
     listed = run("sha256sum", "--check", "SHA256SUMS", cwd=tmp_path)
     for name in chart_names():
         assert f"{name}-{__version__}-chart.oci.tar: OK" in listed

@@ -44,13 +44,13 @@ def build(release: Release, parts: list[str]) -> None:
             try:
                 step(release)
             except ReleaseError as error:
-                print(f"Building {part} failed; the cause follows at the end", file=sys.stderr)
-                failures.append(f"{part}: {error}")
+                print(f"kvcluster: {error}", file=sys.stderr)
+                failures.append(part)
     records.write_checksums(release)
     for file in sorted(release.dist.iterdir()):
         print(f"{file.stat().st_size / 1e6:7.2f} MB  {file.name}", flush=True)
     if failures:
-        raise ReleaseError("\n\n".join(["the release is not complete", *failures]))
+        raise ReleaseError(f"the release is not complete; these parts failed: {' '.join(failures)}")
 
 
 def main(arguments: list[str] | None = None, dist: Path = ROOT / "dist") -> None:
