@@ -36,6 +36,7 @@ exclude_docs: |
 nav:
   - Start:
       - README.md
+      - Get kvcluster: docs/guides/get.md
       - Tutorial: docs/tutorial.md
       - Questions: docs/faq.md
       - Differences from etcd: docs/differences.md
@@ -71,5 +72,6 @@ nav:
       - The operator: operator/README.md
       - How it is tested: docs/testing.md
       - Contributing: CONTRIBUTING.md
+      - Releasing: docs/releasing.md
       - Reporting vulnerabilities: SECURITY.md
       - Changelog: CHANGELOG.md
