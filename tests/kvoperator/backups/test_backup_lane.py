@@ -72,6 +72,15 @@ async def test_ten_minutes_cause_few_writes(commits: int, most: int) -> None:
     assert 1 <= world.kube.writes - before <= most
 
 
+async def test_nothing_is_written_between_snapshots_without_continuous_backups() -> None:
+    world = await backed_up({"continuous": False})
+    world.archiver.overrides = {"latest_ms": int(1000 * world.now_s)}
+    await run(world, 1, 400)
+    before = world.kube.writes
+    await run(world, 4, 400)
+    assert world.kube.writes == before
+
+
 async def test_each_request_gets_one_snapshot_and_the_cluster_stays_ready() -> None:
     world = await backed_up()
     for number in (2, 3):

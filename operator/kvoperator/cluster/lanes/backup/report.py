@@ -37,7 +37,7 @@ _CRASH_MEMORY_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts, so a crash loop never looks healthy."""
 _REFRESH_S: Final = 60.0
 _IDLE_REFRESH_S: Final = 300.0
-_MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "checkTime"})
+_MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds"})
 """These fields change all the time. Each write of the status wakes everybody who watches KVClusters."""
 _SHOWN_GAPS: Final = 10
 
@@ -83,7 +83,8 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
     is_due = now_s - from_timestamp(before.get("checkTime")) >= (
         _IDLE_REFRESH_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
     )
-    has_news = any(status.get(key) != before.get(key) for key in {*status, *before} - _MOVING)
+    changed = {key for key in {*status, *before} - {"checkTime"} if status.get(key) != before.get(key)}
+    has_news = bool(changed if is_due else changed - _MOVING)
     shown = condition(
         BackupCondition.READY,
         _STATUS.get(reason, ConditionStatus.FALSE),
@@ -91,7 +92,7 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
         message,
         generation=context.observed.generation,
     )
-    is_kept = not (is_due or has_news) and old is not None and old.reason == reason
+    is_kept = not has_news and old is not None and old.reason == reason
     if is_kept and old is not None and reason is _Reason.FAILING:
         shown = replace(shown, message=old.message)  # errors have request IDs and durations
     return Shown(before if is_kept else status, shown, _metrics(context, backup, found, status))
