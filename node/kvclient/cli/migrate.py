@@ -126,6 +126,8 @@ def status() -> None:
         write_line(json.dumps(_fields(found)))
     elif state.phase == FollowState.NONE:
         write_line("This cluster follows no source.")
+        if found.problem:
+            write_line(f"Problem: {found.problem}")
     elif state.phase == FollowState.SWITCHED:
         _print_switched(state)
     else:

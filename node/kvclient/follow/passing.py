@@ -59,7 +59,10 @@ class Passing:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Return all calls but reads to the members, which try again."""
+        """Return writes to the members, which try again.
+
+        Renewals go on.  Otherwise leases could expire at the source during a switch that is then refused.
+        """
         self._is_paused = True
         try:
             yield
@@ -67,16 +70,16 @@ class Passing:
             self._is_paused = False
 
     async def drain(self) -> None:
-        """Wait for the calls that began before the pause."""
+        """Wait for the writes that began before the pause."""
         while self._running:
             self._is_idle.clear()
             await self._is_idle.wait()
 
     async def answer(self, call: RelayCall) -> RelayAnswer:
-        feed, is_read = self.feed, call.method == RelayCall.REVISION
-        if feed is None or (self._is_paused and not is_read):
+        feed, is_write = self.feed, call.method not in _REPEATABLE
+        if feed is None or (self._is_paused and is_write):
             return RelayAnswer(id=call.id, may_repeat=True, text=self.problem or "the switch is under way")
-        self._running += not is_read
+        self._running += is_write
         try:
             return RelayAnswer(id=call.id, response=await self._call(call, feed))
         except BackupError as error:
@@ -84,14 +87,14 @@ class Passing:
         except KvClientError as error:
             is_lost = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
             was_not_made = isinstance(error, ConnectionFailedError) or was_refused(error.text)
-            if was_not_made or error.text == FENCED or (is_lost and call.method in _REPEATABLE):
+            if was_not_made or error.text == FENCED or (is_lost and not is_write):
                 return RelayAnswer(id=call.id, may_repeat=True, text=f"the source has failed: {error}")
             if is_lost and not error.text.startswith("etcdserver: "):
                 text = f"etcdserver: request timed out at the source of this cluster: {error.text}"
                 return RelayAnswer(id=call.id, code=StatusCode.UNAVAILABLE, text=text)
             return RelayAnswer(id=call.id, code=error.code, text=error.text)
         finally:
-            self._running -= not is_read
+            self._running -= is_write
             self._is_idle.set()
 
     async def _call(self, call: RelayCall, feed: Feed) -> bytes:

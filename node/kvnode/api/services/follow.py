@@ -60,6 +60,8 @@ class FollowService:
             relay = self._member.passing.relay
             response.has_follower, response.problem = relay.link is not None, relay.problem
             response.source_revision, response.lag_s = relay.source_revision, relay.lag_s
+        elif applier.following.state.phase == FollowState.NONE:
+            response.problem = self._member.passing.relay.reported_problem
         return response
 
     async def step(self, request: FollowRequest, call: Call) -> FollowResponse:

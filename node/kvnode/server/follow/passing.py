@@ -3,7 +3,7 @@
 A write goes to the source, and is answered once this member has its revision.  A linearizable read waits for
 the revision that the source has after the read began.  So clients of both clusters see one store.
 
-During a switch the follower returns the calls.  They wait here, and then this cluster carries them out.
+During a switch the follower returns the writes.  They wait here, and then this cluster carries them out.
 """
 
 import asyncio
@@ -102,6 +102,8 @@ class Passing:
     def _follow_state(self) -> None:
         is_diverted = self._state.applier.following.is_on or self.is_unfilled
         self._consensus.divert = self._divert if is_diverted else None
+        if not is_diverted:
+            self.relay.end_repeatable()
         self._followed.set()
         self._followed = asyncio.Event()
 
@@ -151,7 +153,7 @@ class Passing:
 
         async def renewing() -> int:
             request = pb.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-            answer = await self._call(RelayCall.LEASE_KEEP_ALIVE, request)
+            answer = await self._ask_about_leases(RelayCall.LEASE_KEEP_ALIVE, request)
             if answer is not None:
                 response = pb.LeaseKeepAliveResponse.FromString(answer)
                 if response.TTL <= 0:  # a client that hears of the lease's end must not see its keys
@@ -167,7 +169,7 @@ class Passing:
         """Like ``Leases.time_to_live``.  If the source isn't asked, a lease has its whole TTL left."""
         if self._passes_on:
             request = pb.LeaseTimeToLiveRequest(ID=lease_id, keys=keys).SerializeToString()
-            if (answer := await self._call(RelayCall.LEASE_TIME_TO_LIVE, request)) is not None:
+            if (answer := await self._ask_about_leases(RelayCall.LEASE_TIME_TO_LIVE, request)) is not None:
                 response = pb.LeaseTimeToLiveResponse.FromString(answer)
                 response.ClearField("header")
                 return response
@@ -182,12 +184,19 @@ class Passing:
 
     async def leases(self) -> pb.LeaseLeasesResponse | None:
         """Return the source's leases, or None if this member's own list counts."""
-        answer = await self._call(RelayCall.LEASE_LEASES, b"") if self._passes_on else None
+        answer = await self._ask_about_leases(RelayCall.LEASE_LEASES, b"") if self._passes_on else None
         if answer is None:
             return None
         response = pb.LeaseLeasesResponse.FromString(answer)
         response.ClearField("header")
         return response
+
+    async def _ask_about_leases(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
+        """Like ``_call``.  A stopped source still renews leases, but that counts only before the switch."""
+        answer = await self._call(method, request)
+        if answer is not None:
+            await self._consensus.confirm_linearizable()
+        return answer if self._state.applier.following.is_on else None
 
     # Reads.
 
@@ -250,6 +259,7 @@ class Passing:
     async def _call(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
         """Return the source's response, or None if the cluster has switched and the source did nothing."""
         begun_s, timeout_s = self._loop.time(), self._config.request_timeout_s
+        is_write = method in _WRITE_METHODS
         while (following := self._state.applier.following).state.phase != FollowState.SWITCHED:
             if self.is_unfilled:
                 raise FillingError
@@ -260,10 +270,10 @@ class Passing:
             else:
                 try:
                     async with asyncio.timeout_at(begun_s + timeout_s):
-                        answer = await self.relay.call(link, method, request)
+                        answer = await self.relay.call(link, method, request, may_repeat=not is_write)
                 except TimeoutError:
                     raise RequestTimeoutError from None
-                if answer is None and method in _WRITE_METHODS:
+                if answer is None and is_write:
                     raise RequestTimeoutError
                 if answer is not None and not answer.may_repeat:
                     if answer.code:

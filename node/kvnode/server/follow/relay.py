@@ -44,6 +44,8 @@ class Relay:
         self._loop = asyncio.get_running_loop()
         self._links: set[Link] = set()
         self._ids = count(1)
+        #: The links of the calls under way that are harmless to make twice, by the call's ID.
+        self._repeatable: dict[int, Link] = {}
         #: The source's revisions that this member didn't have yet, and when they were reported.
         self._reports: deque[tuple[int, float]] = deque()
         self._caught_up_s = self._loop.time()
@@ -89,16 +91,26 @@ class Relay:
         links = [link for link in self._heard() if link.follower == follower and not link.is_leaving]
         return max(links, key=lambda link: link.heard_s, default=None)
 
-    async def call(self, link: Link, method: RelayCall.Method.ValueType, data: bytes) -> RelayAnswer | None:
+    def end_repeatable(self) -> None:
+        """Stop waiting for reads and renewals after the switch.  The source may never answer them."""
+        for call_id, link in list(self._repeatable.items()):
+            self._resolve(link, call_id, None)
+
+    async def call(
+        self, link: Link, method: RelayCall.Method.ValueType, data: bytes, *, may_repeat: bool
+    ) -> RelayAnswer | None:
         """Return the answer, or None if the stream has ended and the call's outcome is unknown."""
         call_id = next(self._ids)
         answer: asyncio.Future[RelayAnswer | None] = self._loop.create_future()
         link.answers[call_id] = answer
         link.unsent.append(RelayCall(id=call_id, method=method, request=data))
         link.has_unsent.set()
+        if may_repeat:
+            self._repeatable[call_id] = link
         try:
             return await answer
         finally:
+            self._repeatable.pop(call_id, None)
             link.answers.pop(call_id, None)
             link.parts.pop(call_id, None)
 
@@ -109,9 +121,12 @@ class Relay:
             return f"the follower has given up: {problem}"
         if (link := self.link) is not None:
             return link.problem
-        # A new follower attaches only when it has reached the source.
-        reported = [link.problem for link in self._heard() if link.problem]
-        return reported[0] if reported else "no follower is connected to this member (`kvctl migrate --from`)"
+        return self.reported_problem or "no follower is connected to this member (`kvctl migrate --from`)"
+
+    @property
+    def reported_problem(self) -> str:
+        """What any follower reports.  A new one attaches only when it has reached the source."""
+        return next((link.problem for link in self._heard() if link.problem), "")
 
     @property
     def source_revision(self) -> int:
