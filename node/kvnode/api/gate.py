@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from enum import Enum
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from google.protobuf.message import Message
@@ -22,6 +23,7 @@ from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import NoLeaderError, StoppedError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError
+from kvnode.storage.seal import FIRST_REVISION
 
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
@@ -98,17 +100,26 @@ class Gate:
         member = self.member
         if member.applier.following.is_on:
             member.passing.linearizable(done)
+        elif member.applier.store.current_revision == FIRST_REVISION:
+            member.consensus.linearizable(partial(self._ask_new_source, done))
         else:
             member.consensus.linearizable(done)
 
+    def _ask_new_source(self, done: Callable[[KvError | None], None], error: KvError | None) -> None:
+        """An empty member that lags may learn only during a read that its cluster follows a source."""
+        if error is None and self.member.applier.following.is_on:
+            self.member.passing.linearizable(done)
+        else:
+            done(error)
+
     async def confirm_linearizable(self) -> None:
         """Like ``linearizable``, for coroutines; raises ``KvError``."""
+        if not self.member.applier.following.is_on:
+            await self.member.consensus.confirm_linearizable()
         if self.member.applier.following.is_on:
             confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self.linearizable(resolver(confirmed))
             await confirmed
-        else:
-            await self.member.consensus.confirm_linearizable()
         self.check_filled()
 
     def caller(self, call: Call) -> Caller | None:
