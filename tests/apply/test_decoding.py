@@ -13,6 +13,7 @@ from kvnode.apply.commands import (
 from kvnode.apply.decoding import DecodedCommand, decode_entry
 from kvnode.auth.caller import Caller
 from kvnode.pb import rpc_pb2 as pb
+from kvnode.pb.follow_pb2 import FollowRequest
 
 
 def one(kind: CommandKind, payload: bytes) -> DecodedCommand:
@@ -57,6 +58,7 @@ def test_decoded_commands_have_no_secrets() -> None:
         (CommandKind.USER_ADD, add.SerializeToString()),
         (CommandKind.USER_CHANGE_PASSWORD, change.SerializeToString()),
         (CommandKind.AUTHENTICATE, encode_authenticate("u", "do not show")),
+        (CommandKind.FOLLOW, FollowRequest(step=FollowRequest.CHANGES, data=secret).SerializeToString()),
         (CommandKind.USER_ADD, b"\xff" + secret),
     ):
         command = one(kind, payload)

@@ -18,6 +18,7 @@ from kvnode.apply.commands import (
 )
 from kvnode.apply.errors import MalformedCommandError
 from kvnode.pb import rpc_pb2 as pb
+from kvnode.pb.follow_pb2 import FollowRequest
 
 __all__ = ["DecodedCommand", "decode_entry"]
 
@@ -45,6 +46,7 @@ _MESSAGES: Final[Mapping[CommandKind, type[Message]]] = {
 _SECRET_FIELDS: Final = ("password", "hashedPassword")
 _SECRET_KINDS: Final = (
     CommandKind.AUTHENTICATE,
+    CommandKind.FOLLOW,
     CommandKind.USER_ADD,
     CommandKind.USER_CHANGE_PASSWORD,
 )
@@ -100,5 +102,9 @@ def _content(kind: CommandKind, payload: bytes) -> Message | Mapping[str, object
         return {"name": decode_authenticate(payload)[0]}
     if kind is CommandKind.FEATURE_LEVEL:
         return {"level": int.from_bytes(payload[:8], "big")}
+    if kind is CommandKind.FOLLOW:
+        step = FollowRequest.FromString(payload)
+        step.ClearField("data")  # it may have the source's users
+        return step
     fields = json.loads(payload) if payload else {}
     return fields if isinstance(fields, dict) else {"value": fields}
