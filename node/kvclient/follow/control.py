@@ -5,8 +5,9 @@ These need only the cluster that follows.  The request is replicated there, and 
 
 import asyncio
 import secrets
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from kvnode.pb.follow_pb2 import (
     FollowRequest,
@@ -24,6 +25,8 @@ from kvclient.methods import Method
 
 __all__ = ["ask_switch", "force_switch", "new_id", "status", "step", "switch"]
 
+T = TypeVar("T")
+
 _STATUS: Final = Method(
     "/kvcluster.Follow/Status", FollowStatusRequest.SerializeToString, FollowStatusResponse.FromString, True
 )
@@ -35,6 +38,8 @@ _STEP_TIMEOUT_S: Final = 30.0
 _LOOK_S: Final = 0.05
 #: How long a switch waits for a follower that isn't connected, or has trouble.
 _PATIENCE_S: Final = 5.0
+_TRIES: Final = 5
+_RETRY_S: Final = 1.0
 
 
 def new_id() -> int:
@@ -76,10 +81,10 @@ async def force_switch(client: Client) -> FollowState:
 
 
 async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool = False) -> FollowState:
-    """Switch, and return the state afterwards.  If this fails or is cancelled, no switch happens later.
+    """Switch, and return the state afterwards.  After a refusal or cancellation, no switch happens later.
 
     Raises:
-        FollowError: The switch was refused, or took too long.
+        FollowError: The switch was refused or took too long, or the cluster stopped answering.
     """
     loop = asyncio.get_running_loop()
     deadline_s, patient_s = loop.time() + timeout_s, loop.time() + _PATIENCE_S
@@ -87,7 +92,7 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
         if loop.time() >= patient_s:
             raise FollowError(f"can't switch: {found.problem}.  If the source is gone for good, use --force")
         await asyncio.sleep(_LOOK_S)
-    switch_id = await ask_switch(client, skips_hash=skips_hash)
+    switch_id = await _insist(lambda: ask_switch(client, skips_hash=skips_hash))
     reason = "it was cancelled"
     try:
         while loop.time() < deadline_s:
@@ -112,4 +117,17 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
 
 async def _refuse(client: Client, switch_id: int, reason: str) -> FollowState:
     request = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=switch_id, text=reason)
-    return (await step(client, request)).state
+    return (await _insist(lambda: step(client, request))).state
+
+
+async def _insist(take_step: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a step whose outcome is unknown.  Otherwise a switch could follow a report of its failure."""
+    for tries_left in reversed(range(_TRIES)):
+        try:
+            return await take_step()
+        except KvClientError as error:
+            if error.code not in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED):
+                raise
+            reason = str(error)
+        await asyncio.sleep(_RETRY_S if tries_left else 0)
+    raise FollowError(f"{reason}.  The switch may still happen; see `kvctl migrate status`")

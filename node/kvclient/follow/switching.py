@@ -69,12 +69,14 @@ class Switch:
         await feed.sync()
         with self._passing.paused():
             paused_s = loop.time()
-            async with asyncio.timeout(self._max_pause_s):
+            async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 await self._passing.drain()
-                alarm = AlarmRequest(
-                    action=AlarmRequest.ACTIVATE, memberID=state.switch_id, alarm=AlarmType.CORRUPT
-                )
-                await source.call(ALARM, alarm)
+            # Never cancelled: the alarm could otherwise arrive after the refusal has looked for it, and stay.
+            alarm = AlarmRequest(
+                action=AlarmRequest.ACTIVATE, memberID=state.switch_id, alarm=AlarmType.CORRUPT
+            )
+            await source.call(ALARM, alarm)
+            async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 revision = (await current(source)).revision
                 # In this order, because a poll keeps the leases that revisions after its start have used.
                 await feed.reach(revision)
@@ -105,12 +107,16 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
         revision, begun_s = feed.revision, loop.time()
         results = await asyncio.gather(*(_hash(client, revision) for client in (source, target)))
         theirs, ours = results
+        if theirs is not None and ours is not None and theirs[0] < ours[0] == revision:
+            # At its compaction mark, etcd answers with the hash that it made before that compaction.
+            theirs = await _hash(source, revision, only_if_current=True)
         if theirs is not None and ours is not None and theirs[0] == ours[0]:
             # Without any key, etcd's hash covers compacted versions too.
             if theirs != ours and not all([await _is_empty(one, revision) for one in (source, target)]):
                 raise FollowError(
                     f"the hashes differ at revision {revision}: the source has {theirs[1]}, this cluster"
-                    f" {ours[1]}"
+                    f" {ours[1]}.  If etcd was ever restored with --bump-revision, they always differ;"
+                    " then use --skip-hash-check"
                 )
             return loop.time() - begun_s
         if theirs is not None:
@@ -119,10 +125,10 @@ async def compare(source: Client, target: Client, feed: Feed) -> float | None:
     return None
 
 
-async def _hash(client: Client, revision: int) -> tuple[int, int] | None:
+async def _hash(client: Client, revision: int, *, only_if_current: bool = False) -> tuple[int, int] | None:
     """Return the compaction mark and the hash at a revision, or None if the member can't compute that."""
     # Older versions of etcd hash a revision that is the compaction mark only as the current one.
-    for asked in (revision, 0):
+    for asked in (0,) if only_if_current else (revision, 0):
         try:
             found = await client.maintenance.hash_kv(revision=asked, timeout_s=_HASH_TIMEOUT_S)
         except (CompactedError, FutureRevisionError):
