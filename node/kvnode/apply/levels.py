@@ -6,8 +6,8 @@ above the cluster's level, whether it knows the command or not.  A member stops 
 above its own.  So no member ever skips a command that others apply.
 
 To add a kind of command, raise ``FEATURE_LEVEL`` and list the kind in ``COMMAND_LEVELS``.  A known command
-that gets a new meaning needs a new kind.  A level that adds records must also raise the version of snapshots,
-because the tools of 0.1.0 restore a snapshot of any level.
+that gets a new meaning needs a new kind.  The tools of 0.1.0 restore a snapshot of any level.  So backups
+leave out the records of level 1 (``backup_view``).  A level whose records they need must raise their version.
 """
 
 import struct
@@ -24,6 +24,7 @@ from kvnode.storage.keyspace import meta_key
 __all__ = [
     "COMMAND_LEVELS",
     "FEATURE_LEVEL",
+    "LEVEL_KEY",
     "ClusterLevel",
     "LevelTooHighError",
     "LevelTooLowError",
@@ -36,7 +37,7 @@ FEATURE_LEVEL: Final = 1
 #: The level of each kind of command that needs more than level 0.
 COMMAND_LEVELS: Final[dict[int, int]] = {CommandKind.FOLLOW: 1}
 
-_LEVEL_KEY: Final = meta_key("feature_level")
+LEVEL_KEY: Final = meta_key("feature_level")
 
 
 class LevelTooLowError(ApplyError):
@@ -69,7 +70,7 @@ class ClusterLevel:
     """
 
     def __init__(self, engine: ReadView) -> None:
-        self.level = int.from_bytes(engine.get(_LEVEL_KEY) or b"", "big")
+        self.level = int.from_bytes(engine.get(LEVEL_KEY) or b"", "big")
         if self.level > FEATURE_LEVEL:
             raise LevelTooHighError(self.level)
 
@@ -94,4 +95,4 @@ class ClusterLevel:
         if level > FEATURE_LEVEL:
             raise LevelTooHighError(level)
         self.level = level
-        batch.put(_LEVEL_KEY, level.to_bytes(8, "big"))
+        batch.put(LEVEL_KEY, level.to_bytes(8, "big"))
