@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from operator import attrgetter
 
-from kvnode.apply.applier import AppliedBatch, Applier
+from kvnode.apply.applier import Applier
 from kvnode.apply.membership import decode_member_change
 from kvnode.lease.lessor import Lessor
 from kvnode.mvcc.events import RevisionChanges
@@ -34,12 +34,13 @@ def digest(applier: Applier) -> Digest:
     lessor: Lessor = applier.lessor
     auth = applier.auth
     leases = sorted(lessor.leases())
+    is_filling = applier.following.is_filling  # keys get their leases at its end
     return (
         applier.store.current_revision,
         applier.store.compact_revision,
         RevisionHash(applier.store).finish(),
         tuple(
-            (i, lease.ttl_s, lease.remaining_s, tuple(sorted(lease.keys)))
+            (i, lease.ttl_s, lease.remaining_s, () if is_filling else tuple(sorted(lease.keys)))
             for i in leases
             if (lease := lessor.get(i))
         ),
@@ -76,7 +77,7 @@ class History:
     #: Request IDs of membership changes that were reported as certainly lost.
     refused_changes: set[int] = field(default_factory=set)
 
-    def applied(self, member: int, entries: Sequence[Entry], first: int, batch: AppliedBatch) -> None:
+    def applied(self, member: int, entries: Sequence[Entry], first: int) -> None:
         """Check the entries from index ``first`` on, which a member has applied."""
         for index, entry in enumerate((e for e in entries if e.index >= first), first):
             if entry.index != index or self.entries.setdefault(index, entry) != entry:
@@ -87,9 +88,9 @@ class History:
                 request_id = decode_member_change(decode_conf_change(entry.data)).request_id
                 if request_id in self.refused_changes:
                     raise InvariantBrokenError(f"the membership change at {index} was reported as lost")
-        self._changed(member, batch.changes)
 
-    def _changed(self, member: int, revisions: Iterable[RevisionChanges]) -> None:
+    def changed(self, member: int, revisions: Iterable[RevisionChanges]) -> None:
+        """Check the revisions that a member has written, and record the new ones."""
         for revision, changes in revisions:
             seen = []
             for change in changes:
@@ -122,7 +123,7 @@ class History:
         if applier.store.current_revision > len(self.changes) + 1:
             # A member had written these revisions, and crashed or sent its state before it reported them.
             changes = applier.store.changes_since(len(self.changes) + 2)
-            self._changed(member, ((main, list(each)) for main, each in groupby(changes, attrgetter("main"))))
+            self.changed(member, ((main, list(each)) for main, each in groupby(changes, attrgetter("main"))))
         mine = digest(applier)
         known = self.digests.setdefault(applier.applied_index, mine)
         if known != mine:

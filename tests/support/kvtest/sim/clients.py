@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from google.protobuf.message import Message
 from kvnode.apply.commands import CommandKind
+from kvnode.apply.following import FillingError
 from kvnode.auth.records import ROOT
 from kvnode.lease.errors import LeaseExistsError
 from kvnode.pb import rpc_pb2 as rpc
@@ -208,6 +209,10 @@ class SimClients:
         self, process: Process, user: str, kind: CommandKind, payload: bytes, done: Callable[[object], None]
     ) -> None:
         """Propose a command, in the user's name if the member knows that authentication is on."""
+        follower = self._world.follower
+        if follower is not None and not follower.source.is_fenced and self._world.chance.random() < 0.3:
+            done(follower.source.write(kind, payload))  # this client has not moved yet
+            return
         caller = self.users.caller(user, process.applier.auth) if self.users is not None else None
         process.call(partial(process.consensus.propose, kind, payload, done, caller))
 
@@ -227,6 +232,8 @@ class SimClients:
         ops = [self.calls.begin(key, "read") for key in keys]
 
         def done(error: KvError | None) -> None:
+            if error is None and process.member.passing.is_unfilled:
+                error = FillingError()
             if error is None:
                 world.note("read", process.member_id, keys[0], needed)
                 world.history.read(process.member_id, needed, process.applier, keys)
@@ -242,7 +249,7 @@ class SimClients:
             if answered is not None:
                 answered(error)
 
-        process.call(partial(process.consensus.linearizable, done))
+        process.call(partial(process.gate.linearizable, done))
 
     # --- leases
 
@@ -293,7 +300,11 @@ class SimClients:
                 world.note("renewed", process.member_id, lease_id, ttl_s)
                 self._promise(lease_id, asked_s, ttl_s, jumped_s)
 
-        process.call(partial(process.member.leases.renew, lease_id, done))
+        def renew() -> None:
+            member = process.member
+            (member.passing if member.applier.following.is_on else member.leases).renew(lease_id, done)
+
+        process.call(renew)
 
     # --- watches
 
@@ -307,7 +318,7 @@ class SimClients:
         process = world.somebody()
         client.read(world.chance.choice([1, 2, 10]))
         if (not client.is_attached or choice < 0.1) and process is not None:
-            if not process.is_frozen:
+            if not (process.is_frozen or process.member.passing.is_unfilled):
                 client.attach(process)
         elif choice < 0.4:
             client.ask_progress()

@@ -42,6 +42,7 @@ def config_of(world: "SimWorld", member_id: MemberId) -> NodeConfig:
         compaction_sleep_interval_s=slice_records / 400,
         auto_compaction_retention=rng.choice(["0", "0", "3s"]),
         nospace_auto_disarm=True,
+        wait_for_fill=bool(plan.follower_kills),
         disk_stall_timeout_s=STALL_LIMIT_S,
         warning_apply_duration_s=0.0,
         strict_reconfig_check=rng.random() < 0.2,

@@ -63,6 +63,8 @@ class SimPlan:
     user_changes: float = 0.0
     alarms: float = 0.0
     max_members: int = 7
+    #: Unless this is 0, the cluster follows a source at first, and switches during the run.
+    follower_kills: float = 0.0
 
 
 PLANS = {
@@ -122,6 +124,7 @@ PLANS = {
         seconds=30.0, stalled_disks=0.3, slow_disks=0.1, crashes=0.05, partitions=0.05, freezes=0.05
     ),
     "any-requests": SimPlan(requests=60.0, writes=10.0, conf_changes=0.5, log_entries=40),
+    "following": SimPlan(follower_kills=0.3, writes=25.0, renewals=20.0, crashes=0.12, repair_s=(0.01, 0.5)),
 }
 
 
@@ -162,6 +165,7 @@ _RATES = {
     "backups": "o",
     "user_changes": "u",
     "alarms": "a",
+    "follower_kills": "g",
 }
 _KINDS = {letter: kind for kind, letter in _RATES.items()}
 

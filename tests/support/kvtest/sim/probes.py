@@ -137,7 +137,11 @@ class WatchedReplica(Replica):
             raise batch.fault  # a member would continue, but a simulation must fail
         process, world = self._process, self._world
         applied = [entry for entry in entries if entry.index <= batch.last_index]
-        world.history.applied(process.member_id, applied, first, batch)
+        world.history.applied(process.member_id, applied, first)
+        if not self.applier.following.has_filled:  # a snapshot lacks the compacted changes
+            world.history.changed(process.member_id, batch.changes)
+        if world.follower is not None:
+            world.follower.source.check(process.member_id, self.applier)
         self._revision_goes_on()
         if self.node.conf_state != self.applier.conf_state:
             raise InvariantBrokenError(

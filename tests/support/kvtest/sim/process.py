@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
+from kvnode.api.gate import Gate
 from kvnode.api.port import Method
 from kvnode.api.server import Services
 from kvnode.apply.applier import Applier
@@ -60,7 +61,7 @@ class Process:
     async def _serve(self, member: Member) -> None:
         self.member, self.consensus, self.hub = member, member.consensus, member.hub
         self.node = member.consensus.node
-        self.services = Services(member)
+        self.services, self.gate = Services(member), Gate(member)
         self.is_serving = True
         self.world.started(self)
         failure = self.loop.create_task(member.failed())

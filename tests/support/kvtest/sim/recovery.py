@@ -90,6 +90,8 @@ def _unfinished(world: "SimWorld") -> str | None:
         return "a member doesn't run"
     if leader.applier.alarms.has_no_space or leader.applier.alarms.raised(AlarmType.CORRUPT):
         return "an alarm is raised"
+    if world.follower is not None and not leader.applier.following.state.switched_revision:
+        return "the cluster has not switched"
     if not world.backups.are_done:
         return "a backup has not ended"
     if any(process.is_serving for process in world.faults.changing):

@@ -18,8 +18,9 @@ from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
+from kvclient.follow import filling
 from kvnode.api.services.maintenance import MaintenanceService
-from kvnode.apply import applier, writes
+from kvnode.apply import applier, copying, writes
 from kvnode.apply.genesis import write_genesis
 from kvnode.base.turn import Turn
 from kvnode.lease import lessor
@@ -57,6 +58,8 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (applier, "LARGE_BATCH", 1),
     (txn, "STEP_KEYS", 1),
     (writes, "STEP_KEYS", 1),
+    (copying, "STEP_KEYS", 1),
+    (filling, "_PIECE_BYTES", 1500),
     (key_blocks, "BLOCK_KEYS", 1),
     (watch, "STEP_COUNT", 1),
     (_module_of(Applying), "ROOM_CHECK_BYTES", 2000),

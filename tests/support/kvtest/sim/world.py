@@ -22,6 +22,7 @@ from kvtest.sim.clients import SimClients
 from kvtest.sim.disk import Disk
 from kvtest.sim.faults import SimFaults
 from kvtest.sim.flags import config_of
+from kvtest.sim.following import SimFollower
 from kvtest.sim.network import SimNetwork
 from kvtest.sim.plan import Act, SimPlan, schedule_of
 from kvtest.sim.process import Process
@@ -83,6 +84,7 @@ class SimWorld:
         self.clients = SimClients(self)
         self.backups = Backups(self)
         self.faults = SimFaults(self)
+        self.follower: SimFollower | None = None
         self._works: dict[str, Callable[[], None]] = {
             "writes": self.clients.write,
             "reads": self.clients.read,
@@ -127,6 +129,9 @@ class SimWorld:
         for number in range(1, self.plan.voters + 1):
             self.add_disk(MemberId(number))
             self.restart(MemberId(number))
+        if self.plan.follower_kills:
+            self.follower = SimFollower(self)
+            self._works["follower_kills"] = self.follower.kill
         for act in self.acts:
             self.after(act.at_s, partial(self._perform, act))
         self._repeat(10.0, self.clients.catch_up)
