@@ -13,9 +13,11 @@ from kvnode.pb import kv_pb2, rpc_pb2
 from kvtest.chaos.checks import FENCE_KEY
 from kvtest.chaos.history import Call, Change, History, Hold, LeaseLife, Operation, Result, WatchLog, now_ns
 
-__all__ = ["LEASE_PREFIX", "Load", "recorded"]
+__all__ = ["LEASE_PREFIX", "LOCKERS", "Load", "change_of", "recorded"]
 
 LEASE_PREFIX = "lease/"
+#: How many clients compete for the lock.
+LOCKERS = 4
 _LOCK = "lock"
 #: Calls before a new group of keys replaces the old one. This limits the calls of unknown outcome per group.
 _CALLS_PER_GROUP = 150
@@ -173,9 +175,7 @@ class Load:
 
     def start(self, *, registers: int = 6, groups: int = 3, sharers: int = 4, leases: int = 8) -> None:
         """Start all clients. Each slot is shared by ``sharers`` clients."""
-        # Half of the clients always use the same member. The others switch, and would otherwise all end up at
-        # the member that has been healthy the longest.
-        connections = [self._client(is_pinned=n % 2 == 0) for n in range(4 * len(self._endpoints))]
+        connections = [self._connection(number) for number in range(4 * len(self._endpoints))]
         for kind, count, client in (("register", registers, self._register), ("txn", groups, self._transact)):
             for number in range(count):
                 slot = Slot(kind, number)
@@ -183,7 +183,7 @@ class Load:
                     self._begin(client(self._recorder(connections), slot))
         for number in range(leases):
             self._begin(self._lease(self._chance.choice(connections), number))
-        for _ in range(4):
+        for _ in range(LOCKERS):
             self._begin(self._lock(self._recorder(connections)))
         for name, keys in (
             ("everything 1", everything()),
@@ -218,18 +218,28 @@ class Load:
             if not late or loop.time() > deadline_s:
                 break
             await asyncio.sleep(0.1)
-        for task in self._watch_tasks:
+        failed = await self.close()
+        return [*(f"watch {name!r} never reached revision {revision}" for name in late), *failed]
+
+    async def close(self) -> list[str]:
+        """End all clients at once. Return the errors with which watches had ended."""
+        for task in (*self._tasks, *self._watch_tasks):
             task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         ended = await asyncio.gather(*self._watch_tasks, return_exceptions=True)
-        failed = [error for error in ended if not isinstance(error, asyncio.CancelledError)]
         for client in self._clients:
             await client.close()
-        return [*(f"watch {name!r} never reached revision {revision}" for name in late), *map(repr, failed)]
+        return [repr(error) for error in ended if not isinstance(error, asyncio.CancelledError)]
 
     # Parts of the clients.
 
     def _begin(self, coroutine: Coroutine[None, None, None]) -> None:
         self._tasks.append(asyncio.create_task(coroutine))
+
+    def _connection(self, number: int) -> Client:
+        # Half of the clients always use the same member. The others switch, and would otherwise all end up at
+        # the member that has been healthy the longest.
+        return self._client(is_pinned=number % 2 == 0)
 
     def _client(self, *, is_pinned: bool = False) -> Client:
         """Create a client. Each pair of clients starts at the next endpoint."""
@@ -398,10 +408,10 @@ class Load:
                 if batch.is_progress:
                     log.bookmarks.append((len(log.batches), batch.revision))
                     continue
-                events = [(event.kv.mod_revision, _change(event)) for event in batch.events]
+                events = [(event.kv.mod_revision, change_of(event)) for event in batch.events]
                 log.batches.append((now_ns(), events))
 
 
-def _change(event: kv_pb2.Event) -> Change:
+def change_of(event: kv_pb2.Event) -> Change:
     is_deletion = event.type == kv_pb2.Event.DELETE
     return Change(event.kv.key.decode(), None if is_deletion else recorded(event.kv.value))

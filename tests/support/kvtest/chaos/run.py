@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from kvtest.commands import run_kvctl
 from kvtest.processes import MemberProcess
 from kvtest.workload import eventually
 
-__all__ = ["Outcome", "Settings", "run"]
+__all__ = ["Outcome", "Settings", "judge_history", "judge_members", "run"]
 
 _SETTLE_S = 120.0
 #: Problems shown for each check. The saved history has the rest.
@@ -144,32 +144,38 @@ async def _at_peace(cluster: Cluster, load: Load, nemesis: Nemesis, outcome: Out
     outcome.add("watches catch up", await load.finish_watches(revision))
     judge_history(outcome)
     reference = checks.Reference(history.watches)
-    expected = reference.state(revision)
-    for host in cluster.hosts.values():
-        outcome.add("every member has all writes", await _holds(host.member, revision, expected))
-    hashes = {
-        host.name: await _hash(cluster.client, host.member, revision) for host in cluster.hosts.values()
-    }
-    first = max(1, *(compacted + 1 for _, compacted in hashes.values()))
-    outcome.add("equal hashes", [f"{hashes}"] if len(set(hashes.values())) > 1 else [])
-    for host in cluster.hosts.values():
-        received = await _replay(host.member, first, revision)
-        right = [(each, list(reference.changes[each])) for each in sorted(received)]
-        outcome.add(
-            "every member's own history",
-            []
-            if sorted(received.items()) == right
-            else [f"{host.name}'s differs from what watches received"],
-        )
-        missing = [each for each in range(first, revision + 1) if each not in received]
-        outcome.add("every member's own history", [f"{host.name} lacks {missing[:5]}"] if missing else [])
+    await judge_members(cluster.client, [host.member for host in cluster.hosts.values()], revision, outcome)
     outcome.add("no alarm is left", await _alarms(cluster.client))
     snapshot = nemesis.snapshot or await nemesis.save_snapshot(cluster.endpoints[0])
     outcome.add("a snapshot restores", await _restore(snapshot, outcome.settings.directory, reference))
     outcome.counts["revisions"] = revision
 
 
-def judge_history(outcome: Outcome) -> None:
+async def judge_members(
+    client: Client, members: Sequence[MemberProcess], revision: int, outcome: Outcome
+) -> None:
+    """Compare what each member has stored up to ``revision`` with the history."""
+    reference = checks.Reference(outcome.history.watches)
+    expected = reference.state(revision)
+    for member in members:
+        outcome.add("every member has all writes", await _holds(member, revision, expected))
+    hashes = {member.name: await _hash(client, member, revision) for member in members}
+    first = max(2, *(compacted + 1 for _, compacted in hashes.values()))
+    outcome.add("equal hashes", [f"{hashes}"] if len(set(hashes.values())) > 1 else [])
+    for member in members:
+        received = await _replay(member, first, revision)
+        right = [(each, list(reference.changes[each])) for each in sorted(received)]
+        outcome.add(
+            "every member's own history",
+            []
+            if sorted(received.items()) == right
+            else [f"{member.name}'s differs from what watches received"],
+        )
+        missing = [each for each in range(first, revision + 1) if each not in received]
+        outcome.add("every member's own history", [f"{member.name} lacks {missing[:5]}"] if missing else [])
+
+
+def judge_history(outcome: Outcome, *, has_porcupine: bool = True) -> None:
     """Make all checks that need only the history."""
     history = outcome.history
     reference = checks.Reference(history.watches)
@@ -184,12 +190,12 @@ def judge_history(outcome: Outcome) -> None:
     outcome.add("no lease ends early", checks.check_leases(history.leases, history.watches))
     outcome.add("one holder of the lock", checks.check_holds(history.holds))
     outcome.add("one holder of the lock", checks.check_fence(reference.changes))
-    checked = [call for call in history.calls if call.group != checks.FENCE_KEY.rpartition("/")[0]]
-    verdict = linear.check(checked, outcome.settings.directory)
-    outcome.add("linearizable (porcupine)", verdict.problems)
+    if has_porcupine:
+        checked = [call for call in history.calls if call.group != checks.FENCE_KEY.rpartition("/")[0]]
+        verdict = linear.check(checked, outcome.settings.directory)
+        outcome.add("linearizable (porcupine)", verdict.problems)
+        outcome.counts |= {"calls checked by porcupine": verdict.calls, "groups of keys": verdict.groups}
     outcome.counts |= {
-        "calls checked by porcupine": verdict.calls,
-        "groups of keys": verdict.groups,
         "events watched": sum(len(events) for watch in history.watches for _, events in watch.batches),
         "progress reports to watches": sum(len(watch.bookmarks) for watch in history.watches),
         "watches resumed": sum(watch.resumptions for watch in history.watches),

@@ -1,0 +1,1 @@
+"""Moves between clusters under the load of `make chaos`: ``make moves``."""
