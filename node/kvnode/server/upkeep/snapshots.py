@@ -13,6 +13,7 @@ from functools import partial
 from typing import NamedTuple
 
 from kvnode.apply.applier import Applier
+from kvnode.apply.backup_view import BackupView
 from kvnode.apply.position import read_snapshot_header
 from kvnode.config.node import NodeConfig
 from kvnode.etcd_files.exporting import export
@@ -103,7 +104,7 @@ class Snapshots:
 
     # Sending.
 
-    def open(self, chunk_bytes: int, as_etcd: bool = False) -> OpenSnapshot:
+    def open(self, chunk_bytes: int, as_etcd: bool = False, *, is_backup: bool = False) -> OpenSnapshot:
         """Open a consistent view of the current state for streaming.  See ``export`` for etcd's format."""
         applier = self._state.applier
         view = applier.engine.snapshot()
@@ -113,7 +114,10 @@ class Snapshots:
             view.close()  # or the garbage collector could crash the process; see ``LevelDbSnapshot.close``
             raise
         writer = SnapshotWriter(
-            view, header, chunk_bytes=chunk_bytes, data_bytes=applier.store.retained_bytes
+            BackupView(view) if is_backup else view,
+            header,
+            chunk_bytes=chunk_bytes,
+            data_bytes=applier.store.retained_bytes,
         )
         self._open_count += 1
         is_open = True
@@ -134,7 +138,7 @@ class Snapshots:
         if self._open_count >= MAX_OPEN:
             raise TooManyRequestsError
         begun_s = self._loop.time()
-        snapshot = self.open(CLIENT_CHUNK_BYTES, as_etcd)
+        snapshot = self.open(CLIENT_CHUNK_BYTES, as_etcd, is_backup=True)
         left = None if as_etcd else snapshot.size_bytes
         with self._chunks_of(snapshot) as chunks:
             async for chunk in chunks:
