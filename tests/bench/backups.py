@@ -1,12 +1,14 @@
 """Compares `kvctl backup` with etcd's tools, and measures what a continuous backup costs a member.
 
-Each server is one member on 127.0.0.1, and the archive is a folder. Half of each value is random.
+The servers are on 127.0.0.1, and the archive is a folder. Half of each value is random. Each step deletes what
+the next ones don't need. On a busy machine, compare the CPU times.
 """
 
 import argparse
 import asyncio
 import os
 import random
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -41,8 +43,10 @@ async def put(cluster: Cluster, count: int, value_bytes: int) -> None:
     await closed_loop(connections, "/etcdserverpb.KV/Put", request, clients=32, total=count, timeout_s=3600)
 
 
-def measure(what: str, *command: object) -> None:
-    """Run a command, and print its time and its peak memory."""
+def measure(what: str, *command: object, cluster: Cluster | None = None) -> None:
+    """Run a command, and print its time, its peak memory, and its CPU time and the server's."""
+    os.sync()  # or the step would wait for the writes of the one before
+    before_s = cluster.cpu_s() if cluster else 0
     started_s = time.monotonic()
     with tempfile.TemporaryFile() as output:
         process = subprocess.Popen(list(map(str, command)), stdout=output, stderr=output)
@@ -50,22 +54,30 @@ def measure(what: str, *command: object) -> None:
         if process.returncode:
             output.seek(0)
             sys.exit(f"{what} failed: {output.read().decode()}")
-    print(f"{what:<26}{time.monotonic() - started_s:7.1f} s{usage.ru_maxrss / 1024:7.0f} MiB", flush=True)
+    line = f"{what:<26}{time.monotonic() - started_s:7.1f} s{usage.ru_maxrss / 1024:6.0f} MiB"
+    server = f" + {cluster.cpu_s() - before_s:.1f} s in the server" if cluster else ""
+    print(f"{line}   CPU {usage.ru_utime + usage.ru_stime:.1f} s{server}", flush=True)
 
 
-def compare(directory: Path, count: int) -> None:
-    file, archive = directory / "etcd.snapshot", directory / "archive"
-    with running_cluster(SERVERS["etcd"], 1, directory / "etcd") as cluster:
+def time_etcd(directory: Path, count: int) -> None:
+    file = directory / "snapshot"
+    with running_cluster(SERVERS["etcd"], 1, directory / "data") as cluster:
         asyncio.run(put(cluster, count, VALUE_BYTES))
-        measure(
-            "etcdctl snapshot save", PROGRAMS / "etcdctl", *cluster.client_flags, "snapshot", "save", file
-        )
-    target = f"--data-dir={directory}/restored"
-    measure("etcdutl snapshot restore", PROGRAMS / "etcdutl", "snapshot", "restore", file, f"{target}-etcd")
-    with running_cluster(SERVERS["ours"], 1, directory / "ours") as cluster:
+        save = [PROGRAMS / "etcdctl", *cluster.client_flags, "snapshot", "save", file]
+        measure("etcdctl snapshot save", *save, cluster=cluster)
+    shutil.rmtree(directory / "data", ignore_errors=True)
+    restore = [PROGRAMS / "etcdutl", "snapshot", "restore", file, f"--data-dir={directory}/data"]
+    measure("etcdutl snapshot restore", *restore)
+
+
+def time_ours(directory: Path, count: int) -> None:
+    archive = directory / "archive"
+    with running_cluster(SERVERS["ours"], 1, directory / "data") as cluster:
         asyncio.run(put(cluster, count, VALUE_BYTES))
-        measure("kvctl backup run", *KVCTL, *cluster.client_flags, "backup", "run", archive)
-    measure("kvctl backup restore", *KVCTL, "backup", "restore", archive, f"{target}-ours")
+        measure("kvctl backup run", *KVCTL, *cluster.client_flags, "backup", "run", archive, cluster=cluster)
+    shutil.rmtree(directory / "data", ignore_errors=True)
+    measure("kvctl backup restore", *KVCTL, "backup", "restore", archive, f"--data-dir={directory}/data")
+    shutil.rmtree(directory / "data")
     measure("kvctl backup verify", *KVCTL, "backup", "verify", archive, f"--scratch-dir={directory}")
 
 
@@ -94,17 +106,18 @@ def cpu_per_put_us(directory: Path, count: int, *, is_archived: bool) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "--megabytes", type=int, default=3000, help="size of the data; needs 10 times the disk"
-    )
-    parser.add_argument("--puts", type=int, default=200_000, help="puts for measuring the member's CPU")
+    parser.add_argument("--megabytes", type=int, default=3000, help="of data; needs 3 times the disk; 0 skips")
+    parser.add_argument("--puts", type=int, default=200_000, help="for measuring the leader's CPU; 0 skips")
     parser.add_argument("--directory", default="/var/tmp")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=options.directory) as name:
-        compare(Path(name), options.megabytes * 1_000_000 // VALUE_BYTES)
-        alone = cpu_per_put_us(Path(name, "alone"), options.puts, is_archived=False)
-        archived = cpu_per_put_us(Path(name, "archived"), options.puts, is_archived=True)
-    print(f"CPU per put: {alone:.0f} µs, while archived {archived:.0f} µs ({archived / alone - 1:+.0%})")
+    for step in (time_etcd, time_ours) if options.megabytes else ():
+        with tempfile.TemporaryDirectory(dir=options.directory) as name:
+            step(Path(name), options.megabytes * 1_000_000 // VALUE_BYTES)
+    if options.puts:
+        with tempfile.TemporaryDirectory(dir=options.directory) as name:
+            alone = cpu_per_put_us(Path(name, "alone"), options.puts, is_archived=False)
+            archived = cpu_per_put_us(Path(name, "archived"), options.puts, is_archived=True)
+        print(f"CPU per put: {alone:.0f} µs, while archived {archived:.0f} µs ({archived / alone - 1:+.0%})")
 
 
 if __name__ == "__main__":
