@@ -5,8 +5,10 @@ is the snapshot's records and then those of the events.  This needs no database,
 and users.
 """
 
+import hashlib
 import struct
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from itertools import chain
 from typing import Final
@@ -16,6 +18,7 @@ from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Hash, Kind, decode_leas
 from kvnode.mvcc.records import encode_tombstone
 from kvnode.mvcc.store import COMPACT_KEY
 from kvnode.pb.kv_pb2 import Event
+from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError
 from kvnode.storage.keyspace import (
     LEASE_PREFIX,
@@ -35,6 +38,10 @@ Record = tuple[bytes, bytes]
 #: A lease's TTL and its remaining time, as the lessor stores them.
 _LEASE: Final = struct.Struct(">qq")
 _CHUNK_BYTES: Final = 1 << 20
+#: The engine syncs its large values once for each batch.
+_BATCH_BYTES: Final = 8 << 20
+#: What Python needs for a record besides its bytes.
+_RECORD_BYTES: Final = 150
 
 
 def records_of(change: Change) -> Iterator[Record]:
@@ -64,13 +71,24 @@ class Replay:
         snapshot: Its bytes.
         changes: Yields the changes; those that the snapshot has are skipped.  It is called twice, because
             leases and users precede all revisions in a snapshot.
+        origin: A text that differs between snapshots, and is the same wherever one is read.
 
     Raises:
         SnapshotError: The snapshot is damaged, or the changes skip a revision.
     """
 
-    def __init__(self, name: str, snapshot: Iterable[bytes], changes: Callable[[], Iterable[Change]]) -> None:
-        self._name, self._changes = name, changes
+    #: A restore asks each kind of snapshot for these.
+    warnings: tuple[str, ...] = ()
+
+    def __init__(
+        self,
+        name: str,
+        snapshot: Iterable[bytes],
+        changes: Callable[[], Iterable[Change]],
+        *,
+        origin: str = "",
+    ) -> None:
+        self._name, self._changes, self._origin = name, changes, origin
         self._reader = SnapshotReader(name, allows_digest=True)
         self._revisions = self._read(snapshot)
         #: The records before the first revision.
@@ -91,6 +109,33 @@ class Replay:
         for change in self._new_changes():
             self._apply(change)
 
+    def __str__(self) -> str:
+        return self._name
+
+    @property
+    def header(self) -> SnapshotHeader:
+        return replace(self._base, revision=self.revision, compact_revision=self.compact_revision)
+
+    def sha256(self) -> str:
+        """Return a digest that tells results apart, and is known before their records are read."""
+        known = self._origin, self.header.encode(), self.time_ms, sorted(self._head.items())
+        return hashlib.sha256(repr(known).encode()).hexdigest()
+
+    def load(self, engine: Engine) -> None:
+        """Write the records to an empty engine, without syncing it.  After an error, it has part of them."""
+        with ThreadPoolExecutor(1) as pool:
+            writing = pool.submit(lambda: None)
+            batch, size_bytes = [], 0
+            for record in self.records():
+                batch.append(record)
+                size_bytes += len(record[1]) + _RECORD_BYTES
+                if size_bytes >= _BATCH_BYTES:
+                    writing.result()
+                    writing = pool.submit(engine.load, batch)
+                    batch, size_bytes = [], 0
+            writing.result()
+        engine.load(batch)
+
     def records(self) -> Iterator[Record]:
         """Yield all records in key order."""
         if self.compact_revision != self._base.compact_revision:
@@ -106,8 +151,7 @@ class Replay:
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the result as a snapshot."""
-        header = replace(self._base, revision=self.revision, compact_revision=self.compact_revision)
-        return iter(SnapshotWriter(_View(self.records()), header, chunk_bytes=_CHUNK_BYTES))
+        return iter(SnapshotWriter(_View(self.records()), self.header, chunk_bytes=_CHUNK_BYTES))
 
     def _read(self, snapshot: Iterable[bytes]) -> Iterator[Record]:
         for piece in snapshot:
