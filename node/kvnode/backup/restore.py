@@ -9,7 +9,7 @@ for one of this cluster, even if token and URLs are the same.
 import hashlib
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from os.path import realpath
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Final
 
 from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
+from kvnode.backup.replay import Replay
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.mvcc.store import COMPACT_KEY
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
@@ -106,7 +107,12 @@ def restore(
     target = Path(data_dir)
     _refuse_used(target, wal_dir)
     scratch = next(path for path in (target, *target.absolute().parents) if path.is_dir())
-    with open_snapshot(snapshot, scratch=scratch, checks_hash=checks_hash) as opened:
+    with ExitStack() as stack:
+        opened = (
+            snapshot  # it can be read only once
+            if isinstance(snapshot, Replay)
+            else stack.enter_context(open_snapshot(snapshot, scratch=scratch, checks_hash=checks_hash))
+        )
         sha256 = opened.sha256()
         member_ids = {
             member: _id("restored member", sha256, initial_cluster_token, *sorted(peer_urls))
