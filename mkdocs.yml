@@ -44,6 +44,7 @@ nav:
       - Write an application: docs/guides/applications.md
       - Install and upgrade: docs/guides/install-and-upgrade.md
       - Back up and restore: docs/guides/back-up-and-restore.md
+      - Scheduled backups: docs/guides/scheduled-backups.md
       - Continuous backups: docs/guides/continuous-backups.md
       - From etcd and back: docs/guides/from-etcd-and-back.md
       - TLS: docs/guides/tls-and-users.md
