@@ -110,7 +110,7 @@ async def locks(store: Store) -> Answers:
                 "value": to_wire(record.value[:_SHOWN_VALUE_BYTES]),
             }
         )
-    rows = [
+    rows: list[Json] = [
         {"name": to_wire(name), "queue": sorted(queue, key=lambda place: place["since"])}
         for name, queue in queues.items()
     ]
