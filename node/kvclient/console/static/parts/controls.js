@@ -26,10 +26,14 @@ export const Checkbox = ({ isChecked, onChange, children }) => html`
     <input type="checkbox" checked=${isChecked} onChange=${(event) => onChange(event.target.checked)} />${children}
   </label>`;
 
+// A narrow window has no head row, and writes each title into its cells.
+const asProperties = (columns) =>
+  Object.fromEntries(columns.map((title, index) => [`--title-${index + 1}`, JSON.stringify(title)]));
+
 /** Titles that end with a space belong to numbers, and are aligned to the right. */
 export const Table = ({ columns, children }) => html`
   <div class="scrolls">
-    <table>
+    <table style=${asProperties(columns)}>
       <thead><tr>${columns.map((title) => html`<th class=${title.endsWith(" ") ? "number" : ""}>${title}</th>`)}</tr></thead>
       <tbody>${children}</tbody>
     </table>

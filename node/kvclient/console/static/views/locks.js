@@ -10,7 +10,7 @@ const Place = ({ name, place, position }) => html`
     <td class="wraps">${!position && html`<a class="mono" href=${link("keys", `${name}/`)}>${label(name) || "/"}</a>`}</td>
     <td><span class="badge ${position ? "" : "good"}">${position ? `waiter ${position}` : "holder"}</span></td>
     <td><${LeaseLink} id=${place.lease} /></td>
-    <td class="mono wraps">${label(place.value)}</td>
+    <td class="mono wraps">${label(place.value) || null}</td>
     <td class="number">${number(place.since)}</td>
   </tr>`;
 
