@@ -101,10 +101,11 @@ async def value(
 
 
 async def raw(store: Store, key: bytes, revision: int, reveals: bool = False) -> Answers:
-    """Answer with the exact bytes, to download or edit."""
+    """Answer with the exact bytes, to download or edit, unless they are masked."""
     found = await _written_at(store, key, revision)
     if not reveals and is_secret(key, found):
-        raise RefusedError("this is a Kubernetes Secret; reveal it first")
+        yield {"is_masked": True}
+        return
     # A text field turns CR LF into LF, so such a value is edited as hex.
     is_text = b"\r" not in found and as_plain_text(found) is not None
     yield {"base64": base64.b64encode(found).decode(), "is_text": is_text}

@@ -5,6 +5,7 @@ import { Difference } from "../parts/code.js";
 import { Checkbox, Dialog } from "../parts/controls.js";
 import { Notice, Result } from "../parts/states.js";
 import { html, useEffect, useState } from "../preact.js";
+import { SecretNotice } from "./value.js";
 
 /** Returns a function that makes a call at most once at a time, and the state of that call. */
 function useWrite(call, onAnswer) {
@@ -38,13 +39,13 @@ function Conflict({ conflict, isNew }) {
     ${conflict.revision > 0 && html`<${Difference} ...${conflict.difference} />`}`;
 }
 
-export function EditDialog({ name, isNew, revision = 0, reveals = false, onClose }) {
+export function EditDialog({ name, isNew, revision = 0, reveals = false, onReveal, onClose }) {
   const [keyText, setKeyText] = useState(label(name));
   const [draft, setDraft] = useState(isNew ? { text: "", isHex: false } : null);
   const [conflict, setConflict] = useState(null);
   const original = useCall("raw", draft ? null : { key: name, revision, reveals });
   useEffect(() => {
-    if (original.data) setDraft({ text: editable(original.data), isHex: !original.data.is_text });
+    if (original.data && !original.data.is_masked) setDraft({ text: editable(original.data), isHex: !original.data.is_text });
   }, [original.data]);
 
   const key = isNew ? toKey(keyText) : name;
@@ -68,7 +69,7 @@ export function EditDialog({ name, isNew, revision = 0, reveals = false, onClose
         ${draft
           ? html`<textarea class="mono" aria-label="New value" rows=${shown ? 7 : 14} spellcheck=${false} value=${draft.text}
               ref=${isNew ? undefined : focus} onInput=${(event) => setDraft({ ...draft, text: event.target.value })} />`
-          : html`<${Result} call=${original}>${() => null}<//>`}
+          : html`<${Result} call=${original}>${({ is_masked }) => is_masked && html`<${SecretNotice} onReveal=${onReveal} />`}<//>`}
         ${shown && html`<${Conflict} conflict=${shown} isNew=${isNew} />`}
         ${failure}
         <div class="tools">

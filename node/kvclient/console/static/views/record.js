@@ -52,6 +52,6 @@ export function Record({ name, folder, session }) {
         </span>`}
     </header>
     <${Result} call=${call}>${body}<//>
-    ${dialog?.edits && html`<${EditDialog} name=${name} revision=${dialog.edits} reveals=${reveals} onClose=${close} />`}
+    ${dialog?.edits && html`<${EditDialog} ...${shared} revision=${dialog.edits} onClose=${close} />`}
     ${dialog?.deletes && html`<${DeleteDialog} name=${name} onClose=${close} />`}`;
 }

@@ -9,7 +9,8 @@ import { html, useState } from "../preact.js";
 const FORMS = { yaml: "YAML", json: "JSON", text: "Text", hex: "Hex" };
 
 async function download(name, revision, reveals) {
-  const { base64 } = await ask("raw", { key: name, revision, reveals });
+  const { base64, is_masked } = await ask("raw", { key: name, revision, reveals });
+  if (is_masked) throw new Error("This is a Kubernetes Secret. Reveal it first.");
   const href = URL.createObjectURL(new Blob([toBytes(atob(base64))], { type: "application/octet-stream" }));
   Object.assign(document.createElement("a"), { href, download: label(name.split("/").at(-1)) || "value" }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
