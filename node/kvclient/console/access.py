@@ -36,7 +36,7 @@ async def _is_enabled(store: Store) -> bool:
 
 async def learn_permissions(store: Store) -> None:
     """Set ``store.readable`` from the user's roles.  Every user may read their own roles."""
-    if not store.user or not store.has_quorum:
+    if not store.user:
         return
     readable = [everything()]
     try:

@@ -125,9 +125,11 @@ def health(rows: Sequence[Json], failure: str) -> Json:
     has_leader = any(row["role"] in ("leader", "running") for row in rows)
     if failure:
         title = "Not serving" if has_leader else "No leader"
-        return {"level": "bad", "title": title, "text": f"{count} A read failed: {failure}"}
+        return {"level": "bad", "title": title, "text": f"{count} A read failed: {failure.rstrip('.')}."}
     if any(row.get("alarms") for row in rows):
         return {"level": "bad", "title": "Alarm", "text": count}
+    if 2 * answering <= sum(not row["is_learner"] for row in rows):
+        count += " The last read worked, so the others may be unreachable only from here."
     if answering < len(rows) or not has_leader:
         return {"level": "warning", "title": "Degraded", "text": count}
     return {"level": "good", "title": "Healthy", "text": count}

@@ -56,6 +56,7 @@ class Monitor:
                 sent_s = samples[-1]["time"] if samples else sent_s
                 yield {
                     "health": health(self._rows, self._failure),
+                    "has_quorum": self._store.has_quorum,
                     "cluster": hex_id(self._members.cluster_id),
                     "revision": self._members.revision,
                     "members": self._rows,

@@ -78,6 +78,8 @@ function Page({ isLost }) {
         <${Notice} level="bad">
           The connection to <code>kvctl ui</code> is lost. If you have started it again, open its new address.
         <//>`}
+      ${!isLost && overview?.has_quorum === false && section.View !== Overview && html`
+        <${Notice} level="warning">No majority of the members answers. What you see here may be out of date.<//>`}
       ${isReady
         ? html`<${section.View} route=${route} session=${session} overview=${overview} />`
         : html`<${Loading} />`}
