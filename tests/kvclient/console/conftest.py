@@ -1,0 +1,32 @@
+"""The stores that the console is tested with."""
+
+from collections.abc import Callable
+
+import pytest
+from kvtest.processes import ClusterProcesses
+from kvtest.programs import program
+
+#: These run on etcd by default, and the other tests only nightly.
+ALWAYS_ON_ETCD = ("test_keys_are_browsed", "test_an_edit_shows", "test_listings_and_scans")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if (
+        "[etcd" in item.name
+        and "new_cluster" in item.fixturenames
+        and not item.name.startswith(ALWAYS_ON_ETCD)
+    ):
+        item.add_marker(pytest.mark.nightly)
+
+
+@pytest.fixture(scope="module", params=["kvcluster", "etcd"])
+def new_cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Callable[..., ClusterProcesses]:
+    """Makes a cluster of kvnode, and in a second run one of etcd."""
+    command = None
+    if request.param == "etcd":
+        command = [program("etcd") or pytest.skip("no etcd: `tests/kube/kube build` makes one")]
+    return lambda size=1, **options: ClusterProcesses(
+        tmp_path_factory.mktemp(request.param), size, command=command, **options
+    )

@@ -1,0 +1,284 @@
+"""The console in Chromium, on three members of kvnode and of etcd.
+
+A new page costs a second of CPU time, so the tests of a cluster share one.
+"""
+
+import re
+from collections.abc import Callable, Iterator
+from urllib.parse import quote
+
+import pytest
+from kvclient import Client
+from kvclient.txn import op_put
+from kvtest.console import CHROMIUM, NO_CHROMIUM, Console, chromium, new_page, running_console
+from kvtest.kubernetes_samples import recorded
+from kvtest.processes import ClusterProcesses, wait_until
+from playwright.sync_api import Browser, Locator, Page, expect
+
+pytestmark = pytest.mark.skipif(not CHROMIUM, reason=NO_CHROMIUM)
+
+MARKUP = "<img src=x onerror=alert(1)><script>alert(2)<\\script>\"'&amp;${1}%41#?"
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    expect.set_options(timeout=60_000)
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def cluster(new_cluster: Callable[..., ClusterProcesses]) -> Iterator[ClusterProcesses]:
+    with new_cluster(3) as members:
+        yield members
+
+
+@pytest.fixture(scope="module")
+def kv(cluster: ClusterProcesses) -> Iterator[Client]:
+    with Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def console(cluster: ClusterProcesses) -> Iterator[Console]:
+    with running_console(cluster.endpoints, "--write") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def shared_page(browser: Browser, console: Console) -> Iterator[tuple[Page, list[str]]]:
+    faults: list[str] = []
+    with new_page(browser, reduced_motion="reduce") as page:
+        page.on("pageerror", lambda error: faults.append(str(error)))
+        # The browser logs what the content security policy blocks.
+        page.on("console", lambda message: message.type == "error" and faults.append(message.text))
+        page.on("dialog", lambda dialog: (faults.append(dialog.message), dialog.dismiss()))
+        page.on("request", lambda sent: console.origin in sent.url or faults.append(sent.url))
+        page.goto(f"{console.address}#users:")
+        yield page, faults
+
+
+@pytest.fixture
+def page(shared_page: tuple[Page, list[str]]) -> Iterator[Page]:
+    page, faults = shared_page
+    faults.clear()
+    yield page
+    go(page, "users")  # which resets the other views
+    expect(page.get_by_text("No users")).to_be_visible()
+    assert not faults
+
+
+def go(page: Page, view: str, key: str | bytes = "") -> None:
+    page.evaluate("hash => { location.hash = hash }", f"{view}:{quote(key)}")
+
+
+def item(page: Page, key: str) -> Locator:
+    return page.get_by_role("tree").get_by_title(key, exact=True)
+
+
+def button(page: Page, name: str) -> Locator:
+    return page.get_by_role("button", name=name, exact=True)
+
+
+def region(page: Page, name: str) -> Locator:
+    return page.get_by_role("region", name=name, exact=True)
+
+
+def test_keys_are_browsed_by_keyboard_and_follow_changes(page: Page, kv: Client) -> None:
+    kv.put("app/a/settings", '{"id":9007199254740993,"on":true}')
+    kv.put("app/b", "plain")
+    go(page, "keys")
+    expect(item(page, "app/").locator(".count")).to_have_text("2")
+    go(page, "keys", "app/a/")
+    expect(item(page, "app/a/")).to_be_visible()
+    item(page, "app/").focus()
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("ArrowRight")
+    expect(item(page, "app/a/settings")).to_be_visible()
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("Enter")
+    expect(region(page, "Value")).to_have_text('{\n  "id": 9007199254740993,\n  "on": true\n}')
+    for form, text in (
+        ("YAML", "id: 9007199254740993"),
+        ("Hex", "00000000  7b 22 69 64"),
+        ("Text", '{"id":9'),
+    ):
+        button(page, form).click()
+        expect(region(page, "Value")).to_contain_text(text)
+
+    kv.put("app/a/settings", "changed")
+    kv.put("app/c", "new")
+    kv.delete("app/b")
+    expect(region(page, "Value")).to_have_text("changed")
+    expect(item(page, "app/c")).to_be_visible()
+    expect(item(page, "app/b")).to_be_hidden()
+
+    page.keyboard.press("/")
+    page.keyboard.type("CHANGED")
+    page.get_by_label("Where to search").select_option("values")
+    button(page, "Search").click()
+    expect(region(page, "Matches").get_by_role("link")).to_have_text(["app/a/settings"])
+
+
+def test_history_shows_differences_and_outlives_a_deletion(page: Page, kv: Client) -> None:
+    for size in (1, 2, 3):
+        kv.put("history", f'{{"name": "db", "size": {size}}}')
+    go(page, "key", "history")
+    button(page, "History").click()
+    expect(page.locator(".removed, .added")).to_have_text(['- "size": 2', '+ "size": 3'])
+    page.get_by_label("Compare with").select_option(index=1)
+    expect(page.locator(".removed, .added")).to_have_text(['- "size": 1', '+ "size": 3'])
+    kv.delete("history")
+    expect(page.get_by_text("This key was deleted")).to_be_visible()
+    page.get_by_role("button", name="Version 1 ").click()
+    expect(region(page, "Value")).to_contain_text('"size": 1')
+
+
+def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) -> None:
+    kv.put("edited", "first", ttl_s=3600)
+    lease_id = kv.get("edited").lease_id
+    go(page, "key", "edited")
+    button(page, "Edit").click()
+    expect(page.get_by_label("New value")).to_have_value("first")
+    page.get_by_label("New value").fill("mine")
+    kv.put("edited", "theirs", lease_id=lease_id)
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("Conflict: nothing was saved")
+    expect(page.locator(".removed, .added")).to_have_text(["- theirs", "+ mine"])
+    assert kv.get("edited").text == "theirs"
+    button(page, "Save anyway").click()
+    expect(region(page, "Value")).to_have_text("mine")
+    assert kv.get("edited").lease_id == lease_id
+
+    kv.put(f"jobs/{lease_id:x}", "worker-1", lease_id=lease_id)
+    page.get_by_role("link", name=f"{lease_id:x}").click()
+    expect(page.get_by_role("timer")).to_have_text(re.compile(r"\d+ (min|h)"))
+    go(page, "locks")
+    expect(page.get_by_role("row", name="worker-1")).to_contain_text("holder")
+
+
+@pytest.mark.nightly
+def test_a_deletion_takes_no_more_keys_than_it_has_announced(page: Page, kv: Client) -> None:
+    for key in ("old/1", "old/deep/2", "older"):
+        kv.put(key, "x")
+    go(page, "keys", "old/")
+    button(page, "Delete…").click()
+    expect(page.get_by_role("dialog")).to_contain_text("This deletes 2 keys")
+    kv.put("old/3", "x")
+    button(page, "Delete 2 keys").click()
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was deleted")
+    button(page, "Delete 3 keys").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert [record.key for record in kv.get_prefix("old")] == ["older"]
+
+
+def test_markup_stays_text(page: Page, kv: Client) -> None:
+    key = f"odd//{MARKUP}"
+    kv.put(key, MARKUP)
+    go(page, "key", key)
+    expect(region(page, "Value")).to_have_text(MARKUP)
+    expect(item(page, key)).to_have_text(MARKUP)
+    go(page, "usage", "odd/")
+    expect(region(page, "Largest keys").get_by_role("link", name=key)).to_be_visible()
+    assert page.locator("main img, main script").count() == 0
+
+
+@pytest.mark.nightly
+def test_a_binary_key_is_edited_and_downloaded(page: Page, kv: Client) -> None:
+    binary = b"odd/\xfd\x00\xc3\xa9"
+    kv.put(binary, b"\xff\r\n")
+    go(page, "keys", "odd/")
+    item(page, "odd/\\xfd\\x00é").click()
+    button(page, "Edit").click()
+    expect(page.get_by_label("New value")).to_have_value("ff 0d 0a ")
+    page.get_by_label("New value").fill("fe 0d0a")
+    button(page, "Save").click()
+    expect(region(page, "Value")).to_contain_text("fe 0d 0a")
+    with page.expect_download() as saved:
+        button(page, "Download").click()
+    assert saved.value.path().read_bytes() == kv.get(binary).value == b"\xfe\r\n"
+
+
+@pytest.mark.nightly
+def test_a_pod_is_decoded_and_a_secret_is_masked(page: Page, kv: Client) -> None:
+    key = "/registry/pods/shop/checkout-0"
+    kv.put(key, recorded()[key])
+    go(page, "key", key)
+    expect(region(page, "Value")).to_contain_text("image: shop/checkout:2.4.1")
+
+    kv.put("secret", '{"apiVersion":"v1","kind":"Secret","data":{"password":"aGlkZGVu"}}')
+    go(page, "key", "secret")
+    expect(region(page, "Value")).to_contain_text("password: ••••")
+    button(page, "Edit").click()
+    page.get_by_role("dialog").get_by_role("button", name="Reveal").click()
+    expect(page.get_by_label("New value")).to_have_value(re.compile("aGlkZGVu"))
+    button(page, "Cancel").click()
+    expect(region(page, "Value")).to_contain_text("password: aGlkZGVu")
+
+
+@pytest.mark.nightly
+def test_a_long_folder_is_paged_in_a_narrow_dark_window(page: Page, kv: Client) -> None:
+    kv.txn(success=[op_put(f"long/{number:03d}", "x") for number in range(120)])
+    page.set_viewport_size({"width": 360, "height": 640})
+    button(page, "Use the dark theme").click()
+    go(page, "keys", "long/")
+    page.get_by_role("treeitem", name="Show more").click()
+    item(page, "long/119").click()
+    expect(region(page, "Value")).to_have_text("x")
+    expect(page.locator("html")).to_have_css("color-scheme", "dark")
+    assert page.evaluate("document.documentElement.scrollWidth") == 360
+    for view, title in (("usage", "What fills my store?"), ("overview", "Members")):
+        go(page, view)
+        table = region(page, title).locator(".scrolls")
+        expect(table.locator("td").first).to_be_visible()
+        assert table.evaluate("box => box.scrollWidth - box.clientWidth") == 0
+    button(page, "Use the light theme").click()
+    page.set_viewport_size({"width": 1280, "height": 800})
+
+
+def test_the_overview_shows_a_killed_leader(page: Page, cluster: ClusterProcesses, kv: Client) -> None:
+    go(page, "overview")
+    expect(region(page, "Health")).to_contain_text("3 of 3 members answer")
+    expect(region(page, "Traffic")).to_contain_text(re.compile(r"Reads [\d.,]+/s\s*Writes [\d.,]+/s"))
+    leader = cluster.leader()
+    leader.kill()
+    try:
+        expect(page.get_by_role("row", name=leader.client_url)).to_contain_text("no answer")
+        expect(region(page, "Leader").locator("strong")).to_have_text(re.compile(rf"^(?!{leader.name})m\d"))
+        expect(region(page, "Health")).to_contain_text("Degraded")
+    finally:
+        cluster.start()
+    expect(region(page, "Health")).to_contain_text("Healthy")
+    kv.get("any")  # A write on the old connection would have an unknown result.
+
+
+@pytest.mark.nightly
+def test_keys_can_be_read_without_a_quorum(page: Page, cluster: ClusterProcesses, kv: Client) -> None:
+    revision = kv.put("stale", "still here")
+    wait_until(lambda: cluster[2].status().header.revision >= revision, what="the last member has the key")
+    try:
+        cluster[0].kill()
+        cluster[1].kill()
+        expect(page.get_by_role("status").filter(has_text="No leader")).to_be_visible()
+        go(page, "key", "stale")
+        expect(page.get_by_text("may be out of date")).to_be_visible()
+        expect(region(page, "Value")).to_have_text("still here")
+    finally:
+        cluster.start()
+    expect(page.get_by_role("status").filter(has_text="Healthy")).to_be_visible()
+    kv.get("any")  # A write on the old connection would have an unknown result.
+
+
+def test_a_page_needs_the_token_and_the_console_s_own_origin(browser: Browser, console: Console) -> None:
+    opens = """address => new Promise(resolve => {
+        const socket = new WebSocket(address);
+        socket.onopen = () => resolve(true);
+        socket.onclose = () => resolve(false);
+    })"""
+    api = console.api.replace("http:", "ws:")
+    with new_page(browser) as page:
+        assert page.goto(console.origin).status == 403
+        assert not page.evaluate(opens, api.partition("?")[0])
+        assert page.evaluate(opens, api)
+        page.goto("about:blank")
+        assert not page.evaluate(opens, api)

@@ -1,0 +1,213 @@
+"""The console's calls, without a browser, on kvnode and on etcd."""
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing, suppress
+
+import pytest
+from kvclient.aio import Client
+from kvclient.connection import ConnectionOptions
+from kvclient.console import access, edits, leases, records, scans, tree
+from kvclient.console import store as store_module
+from kvclient.console.members import Members, health
+from kvclient.console.messages import Answers, Json, RefusedError, from_wire
+from kvclient.console.store import Store, merged
+from kvclient.errors import NoSpaceError, PermissionDeniedError
+from kvclient.keys import KeyRange, prefix
+from kvclient.tokens import Credentials
+from kvclient.txn import op_put
+from kvtest.processes import ClusterProcesses
+
+PATIENT = {"timeout_s": 60, "dial_timeout_s": 60}
+
+
+@pytest.fixture(scope="module")
+def cluster(new_cluster: Callable[..., ClusterProcesses]) -> Iterator[ClusterProcesses]:
+    with new_cluster() as members:
+        yield members
+
+
+@pytest.fixture
+async def store(cluster: ClusterProcesses) -> AsyncIterator[Store]:
+    async with Client(cluster.endpoints, **PATIENT) as client:
+        await client.delete(prefix(""))
+        yield Store(client)
+
+
+async def last(answers: Answers) -> Json:
+    return [answer async for answer in answers][-1]
+
+
+async def put_all(client: Client, values: dict[bytes, bytes]) -> None:
+    puts = [op_put(key, value) for key, value in values.items()]
+    for first in range(0, len(puts), 128):
+        await client.txn(success=puts[first : first + 128])
+
+
+async def listed(store: Store, folder: bytes, limit: int = 100) -> list[tuple[bytes, bool, int]]:
+    """Return all pages of a folder."""
+    rows, counts, start = [], {}, ""
+    while start is not None:
+        async for answer in tree.folder(store, folder, from_wire(start), limit):
+            rows += answer.get("rows", [])
+            start = answer.get("next", start)
+            counts[answer.get("counted")] = answer.get("count")
+    return [(from_wire(row["key"]), row["is_folder"], row["count"] or counts[row["key"]]) for row in rows]
+
+
+async def test_listings_and_scans_miss_no_key_of_any_shape(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # With these limits, a few keys take all the paths that a million take.
+    monkeypatch.setattr(store_module, "_WIDE_KEYS", 3)
+    monkeypatch.setattr(store_module, "_PAGE_VALUES", 7)
+    monkeypatch.setattr(tree, "_PAGE_KEYS", 4)
+    seed = random.randrange(2**32)
+    print("seed", seed)
+    chance = random.Random(seed)
+    keys = sorted({bytes(chance.choices(b"//0a\x00\xff", k=chance.randint(1, 5))) for _ in range(150)})
+    await put_all(store.client, dict.fromkeys(keys, b"value"))
+    parts = [prefix("/"), KeyRange(b"/a", b"0/a"), KeyRange(keys[-20]), KeyRange(b"\xffa", b"\x00")]
+    for readable in (store.readable, merged(parts)):
+        store.readable = readable
+        allowed = keys
+        if len(readable) > 1:
+            allowed = [key for key in keys if b"/" <= key < b"0/a" or key == keys[-20] or key >= b"\xffa"]
+        assert [record.key async for page in store.pages(b"", keys_only=False) for record in page] == allowed
+        for folder in (b"", b"/", b"\xff/"):
+            entries = Counter(tree.child_of(folder, key) for key in allowed if key.startswith(folder))
+            assert await listed(store, folder, 9) == [(*entry, count) for entry, count in entries.items()]
+
+
+async def test_a_search_goes_on_where_it_has_stopped_and_spares_secrets(store: Store) -> None:
+    values = {b"k/%03d" % number: "Straße".encode() for number in range(230)}
+    await put_all(store.client, values | {b"/registry/secrets/a/b": "Straße".encode()})
+    first = await last(scans.search(store, b"", "STRASSE", in_values=True))
+    second = await last(scans.search(store, b"", "STRASSE", in_values=True, start=from_wire(first["next"])))
+    assert first["keys"] + second["keys"] == [key.decode() for key in values]
+    assert "next" not in second
+    assert (await last(scans.search(store, b"", "strasse")))["keys"] == []
+
+
+async def test_the_bytes_of_a_secret_must_be_asked_for(store: Store) -> None:
+    key = b"/registry/secrets/a/b"
+    revision = (await store.client.put(key, "hidden")).header.revision
+    assert await last(records.raw(store, key, revision)) == {"is_masked": True}
+    assert (await last(records.raw(store, key, revision, reveals=True)))["base64"] == "aGlkZGVu"
+
+
+async def test_usage_reads_more_than_fits_into_one_answer(store: Store, cluster: ClusterProcesses) -> None:
+    await put_all(store.client, {b"/top/a%02d" % number: b"x" for number in range(40)})
+    for number in range(6):
+        await store.client.put(f"/top/big/{number}", bytes(300_000 + number))
+    small = ConnectionOptions(max_receive_bytes=1 << 20, dial_timeout_s=60)
+    async with Client(cluster.endpoints, timeout_s=60, connecting=small) as client:
+        usage = await last(scans.usage(Store(client), b""))
+    assert (usage["key"], usage["scanned"], usage["size"]) == ("/top/", 46, 40 * 9 + 1_800_075)
+    assert usage["entries"][0] == {
+        "key": "/top/big/",
+        "is_folder": True,
+        "size": 1_800_075,
+        "keys": 6,
+        "writes": 6,
+    }
+    assert (len(usage["entries"]), usage["largest"][0]["key"]) == (30, "/top/big/5")
+
+
+async def test_history_is_paged_and_ends_at_a_compaction(store: Store) -> None:
+    revisions = []
+    for number in range(30):
+        revisions.append((await store.client.put("key", str(number))).header.revision)
+        await store.client.put("other", "")
+    page = await last(records.history(store, b"key"))
+    assert ([each["revision"] for each in page["versions"]], page["end"]) == (revisions[:4:-1], "more")
+    assert (await last(records.history(store, b"key", revisions[5])))["end"] == "created"
+
+    await store.client.compact(revisions[-2] + 1)
+    page = await last(records.history(store, b"key"))
+    assert ([each["version"] for each in page["versions"]], page["end"]) == ([30, 29], "compacted")
+    assert (await last(records.difference(store, b"key", *revisions[-2:])))["lines"] == ["-28", "+29"]
+    await store.client.compact(revisions[-1] + 1)
+    assert (await last(records.value(store, b"key", revisions[-1])))["text"] == "29"
+
+
+async def test_a_write_needs_the_state_that_the_user_saw(store: Store) -> None:
+    created = (await last(edits.put(store, b"key", "one", 0)))["revision"]
+    assert (await last(edits.put(store, b"key", "two", 0)))["conflict"]["revision"] == created
+    await store.client.put("key", "three")
+    assert await last(edits.delete(store, b"key", False, created)) == {"deleted": None}
+    await store.client.delete("key")
+    assert (await last(edits.put(store, b"key", "four", created)))["conflict"]["revision"] == 0
+    with pytest.raises(RefusedError, match="pairs of hexadecimal digits"):
+        await last(edits.put(store, b"key", "abc", 0, is_hex=True))
+    with pytest.raises(RefusedError, match="must not be empty"):
+        await last(edits.delete(store, b"", True, created))
+
+
+@pytest.mark.parametrize("asked_leases", [1000, 0], ids=["by lease", "by key"])
+async def test_locks_are_in_order_of_arrival_with_exact_ids(
+    store: Store, monkeypatch: pytest.MonkeyPatch, asked_leases: int
+) -> None:
+    monkeypatch.setattr(leases, "_ASKED_LEASES", asked_leases)
+    ids = [2**63 - 1 - asked_leases, 2**53 + 1 + asked_leases]
+    for lease_id in ids:
+        await store.client.lease.grant(7_000_000, lease_id=lease_id)
+        await store.client.put(f"jobs/daily/{lease_id:x}", "", lease_id=lease_id)
+        await store.client.put(f"plain/{lease_id}", "", lease_id=lease_id)
+    (lock,) = (await last(leases.locks(store)))["locks"]
+    assert (lock["name"], [int(place["lease"], 16) for place in lock["queue"]]) == ("jobs/daily", ids)
+    (lease,) = (await last(leases.leases(store, text=f"{ids[1]:016x}")))["leases"]
+    assert (lease["granted_s"], lease["count"]) == (7_000_000, 2)
+
+
+async def test_a_user_with_a_small_permission_sees_just_that(
+    new_cluster: Callable[..., ClusterProcesses],
+) -> None:
+    with new_cluster(flags={"bcrypt-cost": "4", "quota-backend-bytes": "1000000"}) as cluster:
+        async with Client(cluster.endpoints, **PATIENT) as admin:
+            await put_all(
+                admin, dict.fromkeys([b"/pub/a", b"/pub/b", b"/private", b"one", b"only/written"], b"")
+            )
+            await admin.auth.add_role("reader")
+            for right, keys in (("read", prefix("/pub/")), ("read", "one"), ("write", prefix("only/"))):
+                await admin.auth.grant_permission("reader", right, keys)
+            for user, role in (("root", "root"), ("ann", "reader")):
+                await admin.auth.add_user(user, "password")
+                await admin.auth.grant_role(user, role)
+            await admin.auth.enable()
+        async with (
+            Client(cluster.endpoints, credentials=Credentials("root", "password"), **PATIENT) as root,
+            Client(cluster.endpoints, credentials=Credentials("ann", "password"), **PATIENT) as client,
+        ):
+            store = Store(client, "ann")
+            await access.learn_permissions(store)
+            assert await listed(store, b"") == [(b"/", True, 2), (b"one", False, 1)]
+            await root.auth.change_password("ann", "password")  # Her token is now invalid.
+            async with aclosing(tree.changes(store)) as changes:
+                await anext(changes)
+                lease_id = (await root.lease.grant(3600)).ID
+                for name in ("/private", "/pub"):
+                    await root.put(f"{name}/{lease_id:x}", "", lease_id=lease_id)
+                assert [each["key"] for each in (await anext(changes))["changes"]] == [f"/pub/{lease_id:x}"]
+            assert [lock["name"] for lock in (await last(leases.locks(store)))["locks"]] == ["/pub"]
+            assert (await last(access.access(store)))["users"] == [{"name": "ann", "roles": ["reader"]}]
+            assert len((await last(access.access(Store(root, "root"))))["users"]) == 2
+            with pytest.raises(PermissionDeniedError):
+                await last(edits.put(store, b"/pub/c", "", 0))
+            await until_health(Members(client), "Healthy")
+
+            with suppress(NoSpaceError):
+                for _ in range(100):
+                    await root.put("large", random.randbytes(600_000))
+            (row,) = await until_health(Members(root), "Alarm")
+            assert (row["alarms"], row["quota"]) == (["NOSPACE"], 1_000_000)
+
+
+async def until_health(members: Members, title: str) -> list[Json]:
+    """A round waits only a second, so on a busy machine it may take several."""
+    async with asyncio.timeout(60):
+        while health(rows := await members.ask(), "")["title"] != title:
+            await asyncio.sleep(0.05)
+    return rows

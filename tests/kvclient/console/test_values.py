@@ -1,0 +1,105 @@
+"""How values are shown, masked and compared."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from kvclient.console.differences import compare
+from kvclient.console.kubernetes import decode
+from kvclient.console.values import View, show
+from kvtest.kubernetes_samples import recorded
+
+STORED = recorded()
+POD = STORED["/registry/pods/shop/checkout-0"]
+SECRET = STORED["/registry/secrets/shop/database"]
+
+
+def field(number: int, content: bytes) -> bytes:
+    return bytes([number << 3 | 2, len(content)]) + content
+
+
+def envelope(version: bytes, kind: bytes, raw: bytes) -> bytes:
+    return b"k8s\0" + field(1, field(1, version) + field(2, kind)) + field(2, raw)
+
+
+@pytest.mark.parametrize(
+    ("value", "forms"),
+    [
+        (b"", "text hex"),
+        (b"[1, 2]", "json yaml text hex"),
+        (b"{broken", "text hex"),
+        (b"a: 1\nb: 2\n", "yaml text hex"),
+        (b"\xff\x00", "hex"),
+        (b'{"apiVersion": "example.test/v1", "kind": "Widget"}', "yaml json text hex"),
+        (b"k8s:enc:aescbc:v1:key:\xff", "hex"),
+        pytest.param(POD, "yaml json hex", id="pod"),
+        pytest.param(POD[:200], "hex", id="cut pod"),
+        pytest.param(b"[" * 500 + b"]" * 500, "text hex", id="deep"),
+    ],
+)
+def test_the_best_form_comes_first(value: bytes, forms: str) -> None:
+    assert show(b"key", value, View())["forms"] == forms.split()
+
+
+def test_json_is_indented_without_changing_it() -> None:
+    shown = show(b"key", rb'{"a":1.10,"a":[18446744073709551617,{}],"s":"\",{"}', View())["text"]
+    assert shown == '{\n  "a": 1.10,\n  "a": [\n    18446744073709551617,\n    {}\n  ],\n  "s": "\\",{"\n}'
+
+
+def test_a_long_value_is_cut_until_all_is_asked_for() -> None:
+    for value in (b"x" * 300_000, b"\xff" * 50_000):
+        cut, whole = (show(b"key", value, View(is_whole=is_whole)) for is_whole in (False, True))
+        assert (cut["is_cut"], whole["is_cut"], whole["text"].startswith(cut["text"])) == (True, False, True)
+
+
+def test_unknown_kinds_and_fields_keep_their_numbers() -> None:
+    raw = field(1, field(1, b"web")) + b"\x78\x07"
+    assert decode(envelope(b"example.test/v1", b"Build", raw)) == {
+        "apiVersion": "example.test/v1",
+        "kind": "Build",
+        "1": {"1": "web"},
+        "15": 7,
+    }
+    assert decode(envelope(b"v1", b"Pod", raw)) == {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "web"},
+        "15": 7,
+    }
+
+
+@given(st.integers(0, len(POD) - 1), st.binary(min_size=1, max_size=3))
+def test_a_damaged_object_is_still_shown(position: int, damage: bytes) -> None:
+    assert show(b"key", POD[:position] + damage + POD[position + len(damage) :], View("json"))["text"]
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        pytest.param(b"/other-prefix/x", SECRET, id="protobuf"),
+        pytest.param(b"/other-prefix/x", SECRET[:-9], id="damaged"),
+        pytest.param(b"/registry/secrets/a/b", b"only-a-sample", id="by its place"),
+        pytest.param(
+            b"x",
+            b'{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"applied":"only-a-sample"}}}',
+            id="annotation",
+        ),
+    ],
+)
+def test_no_form_gives_away_a_secret(key: bytes, value: bytes) -> None:
+    def has_secret(shown: object) -> bool:
+        return any(form in str(shown) for form in ("only-a", "b25seS1h", "6f 6e 6c", "6e 6c 79", "a-sample"))
+
+    for form in ("", "yaml", "json", "text", "hex"):
+        assert not has_secret(show(key, value, View(form)))
+    assert not has_secret(compare(key, value, b"only-a-sample, edited", reveals=False))
+    assert has_secret(show(key, value, View(reveals=True)))
+
+
+def test_a_difference_has_context_and_a_bounded_size() -> None:
+    old = [str(number) for number in range(5000)]
+    new = [*old[:2500], "new", *old[2501:]]
+    before, after = ("\n".join(lines).encode() for lines in (old, new))
+    lines = compare(b"key", before, after, reveals=False)["lines"]
+    assert lines == [" 2497", " 2498", " 2499", "-2500", "+new", " 2501", " 2502", " 2503"]
+    everything = compare(b"key", before, before.replace(b"\n", b"!\n"), reveals=False)
+    assert (len(everything["lines"]), everything["is_cut"]) == (2000, True)
