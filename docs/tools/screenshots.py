@@ -1,0 +1,55 @@
+"""Takes the screenshots in docs/pictures from the console, on the cluster of `make ui`.
+
+`make screenshots` runs this. It needs Chromium; the pictures use the fonts Inter and JetBrains Mono if
+they are installed (Debian: chromium fonts-inter fonts-jetbrains-mono).
+"""
+
+import sys
+
+from kvtest.console import CHROMIUM, NO_CHROMIUM, chromium, new_page, running_console
+from kvtest.documents import ROOT
+from playwright.sync_api import Page
+from ui import demo_cluster
+
+FOLDER = ROOT / "docs/pictures"
+CHART_MS = 45_000
+
+
+def save(page: Page, name: str) -> None:
+    page.screenshot(path=FOLDER / f"{name}.png")
+
+
+def main() -> None:
+    if not CHROMIUM:
+        sys.exit(NO_CHROMIUM)
+    with (
+        demo_cluster() as cluster,
+        running_console(cluster.endpoints, "--write") as console,
+        chromium() as browser,
+    ):
+        page = new_page(browser, viewport={"width": 1200, "height": 690}, device_scale_factor=1.5)
+        page.goto(console.address)
+        page.wait_for_timeout(CHART_MS)
+        save(page, "console")
+
+        page.goto(f"{console.address}#key:/config/checkout.json")
+        page.get_by_role("button", name="History").click()
+        page.get_by_role("region", name="Difference").wait_for()
+        page.get_by_text("…", exact=True).first.wait_for(state="hidden")
+        save(page, "console-history")
+
+        page.emulate_media(color_scheme="dark")
+        page.goto(f"{console.address}#key:/registry/pods/shop/checkout-0")
+        page.get_by_text("v1 Pod").wait_for()
+        page.get_by_role("treeitem", name="checkout-0").wait_for()
+        page.get_by_text("…", exact=True).first.wait_for(state="hidden")
+        save(page, "console-pod")
+
+        page.set_viewport_size({"width": 380, "height": 690})
+        page.goto(f"{console.address}#leases:")
+        page.get_by_role("timer").first.wait_for()
+        save(page, "console-narrow")
+
+
+if __name__ == "__main__":
+    main()

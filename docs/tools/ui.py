@@ -1,0 +1,142 @@
+"""Opens the console on a demo cluster: three members, the data of a small shop, and some traffic.
+
+    make ui
+
+Arguments are passed on to `kvctl ui`. The members listen on 127.0.0.1 and use a temporary directory, which is
+removed at the end.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import math
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+
+from kvclient.aio import Client
+from kvclient.errors import KvClientError
+from kvclient.keys import prefix
+from kvclient.txn import op_put
+from kvtest.kubernetes_samples import recorded
+from kvtest.processes import ClusterProcesses
+
+SERVICES = ("cart", "checkout", "search")
+ORDERS = 5000
+KEPT_REVISIONS = 100_000
+
+
+def order(number: int) -> tuple[str, str]:
+    status = random.choice(("paid", "packed", "shipped"))
+    value = {"id": number, "status": status, "total": round(random.uniform(5, 300), 2), "currency": "EUR"}
+    return f"/shop/orders/{number:05d}", json.dumps(value)
+
+
+async def fill(client: Client) -> None:
+    for key, value in recorded().items():
+        await client.put(key, value)
+    settings = {"currency": "EUR", "timeout_ms": 800, "retries": 2, "payments": ["card"], "gift_cards": False}
+    for change in ({}, {"retries": 3}, {"timeout_ms": 1200, "payments": ["card", "invoice"]}):
+        settings |= change
+        await client.put("/config/checkout.json", json.dumps(settings))
+    await client.put(
+        "/config/search.yaml", "index: products\nshards: 4\nlanguages:\n- en\n- de\nfuzzy: true\n"
+    )
+    await client.put("/config/banner", "Free shipping until Sunday")
+    await client.put("/shop/catalog.bin", random.randbytes(180_000))
+    for first in range(0, ORDERS, 100):
+        await client.txn(success=[op_put(*order(number)) for number in range(first, first + 100)])
+    for name, access, keys in (("shop", "readwrite", "/shop/"), ("deploy", "readwrite", "/config/")):
+        await client.auth.add_role(name)
+        await client.auth.grant_permission(name, access, prefix(keys))
+        await client.auth.add_user(name, None)
+        await client.auth.grant_role(name, name)
+    await client.auth.grant_permission("shop", "read", prefix("/config/"))
+
+
+async def repeat(action: Callable[[], Awaitable[object]], per_s: float, period_s: float = math.inf) -> None:
+    """Repeat an action at a rate that rises and falls. It may fail, because the user may kill members."""
+    while True:
+        with contextlib.suppress(KvClientError):
+            await action()
+        await asyncio.sleep(1 / (per_s * (1 + 0.5 * math.sin(2 * math.pi * time.monotonic() / period_s))))
+
+
+async def traffic(client: Client, stop: threading.Event) -> None:
+    leases = []
+    for number, service in enumerate(SERVICES, 1):
+        lease = (await client.lease.grant(30)).ID
+        leases.append(lease)
+        await client.put(f"/services/{service}/10.0.0.{number}:8080", '{"weight": 1}', lease_id=lease)
+        # Locks and elections are queues of keys that are named after their leases.
+        await client.put(f"/elections/scheduler/{lease:x}", f"{service}-0", lease_id=lease)
+    await client.put(f"/locks/migration/{leases[1]:x}", "", lease_id=leases[1])
+    renewed = itertools.cycle(leases)
+
+    async def compact() -> None:
+        revision = (await client.range("/")).header.revision
+        if revision > KEPT_REVISIONS:
+            await client.compact(revision - KEPT_REVISIONS)
+
+    jobs = [
+        *(repeat(lambda: client.get(order(random.randrange(ORDERS))[0]), 60, 23) for _ in range(4)),
+        *(repeat(lambda: client.put(*order(random.randrange(ORDERS))), 40, 37) for _ in range(2)),
+        repeat(lambda: client.put(f"/sessions/{random.getrandbits(32):08x}", "{}", ttl_s=20), 0.4),
+        repeat(lambda: client.lease.keep_alive_once(next(renewed)), 0.3),
+        repeat(compact, 1 / 60),
+    ]
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(job) for job in jobs]
+        await asyncio.to_thread(stop.wait)
+        for task in tasks:
+            task.cancel()
+
+
+@contextlib.contextmanager
+def demo_cluster() -> Iterator[ClusterProcesses]:
+    """Start the members, fill them, and keep the traffic running in a thread."""
+
+    async def run(work: Callable[[Client], Awaitable[None]]) -> None:
+        async with Client(cluster.endpoints, timeout_s=30) as client:
+            await work(client)
+
+    with (
+        tempfile.TemporaryDirectory(prefix="kvcluster-ui-") as directory,
+        ClusterProcesses(Path(directory), 3, token="demo") as cluster,
+    ):
+        asyncio.run(run(fill))
+        stop = threading.Event()
+        thread = threading.Thread(target=asyncio.run, args=[run(lambda client: traffic(client, stop))])
+        thread.start()
+        try:
+            yield cluster
+        finally:
+            stop.set()
+            thread.join()
+
+
+def main() -> int:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    print("Starting three members with demo data", file=sys.stderr)
+    with demo_cluster() as cluster:
+        leader = cluster.leader()
+        print(f"To see an election, kill the leader {leader.name}: kill -9 {leader.pid}", file=sys.stderr)
+        kvctl = [sys.executable, "-m", "kvclient", "--endpoints", ",".join(cluster.endpoints)]
+        with subprocess.Popen([*kvctl, "ui", "--write", *sys.argv[1:]]) as console:
+            try:
+                return console.wait()
+            except KeyboardInterrupt:
+                console.terminate()
+                return 0
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(KeyboardInterrupt):
+        sys.exit(main())
