@@ -35,6 +35,9 @@ $(VENV)/.docs: $(VENV)/.installed docs/requirements.txt
 demo: $(VENV)/.members ## show kvcluster: start three members, write, watch, kill the leader, back up and restore
 	@PYTHONPATH=tests/support $(BIN)/python docs/tools/demo.py
 
+ui: $(VENV)/.members ## open the console on a demo cluster with some traffic; LISTEN=127.0.0.1:8080
+	@PYTHONPATH=tests/support $(BIN)/python docs/tools/ui.py $(if $(LISTEN),--listen $(LISTEN))
+
 # More workers than cores: many tests wait for a timeout or a disk.
 JOBS ?= 6
 SOURCE_JOBS ?= 3
@@ -154,6 +157,11 @@ bench-growth: bench-tools ## measure both with ever more keys, clients, watchers
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
 	  $(if $(SWEEPS),--sweeps $(SWEEPS) --keep --no-profile) $(if $(AT),--at $(AT))
 
+bench-console: compiled ## measure the console in Chromium, on kvcluster and etcd; KEYS=1000000
+	@tests/need $@ go chromium
+	tests/kube/kube build etcd
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/console.py $(if $(KEYS),--keys $(KEYS))
+
 bench-tools: compiled $(VENV)/.tools
 	@tests/need bench go
 	tests/kube/kube build etcd
@@ -189,6 +197,9 @@ release-programs: $(VENV)/.members ## install helm, oras, syft, actionlint and d
 
 local-cluster: ## build the images, and run the operator and three members on the kind, k3d or minikube of kubectl's context
 	@docs/tools/local-cluster
+
+screenshots: $(VENV)/.installed ## take the pictures of the console in docs/pictures; needs Chromium
+	PYTHONPATH=tests/support $(BIN)/python docs/tools/screenshots.py
 
 LOCK := $(BIN)/uv pip compile pyproject.toml --universal --python-version 3.11 --upgrade --generate-hashes \
   --no-annotate --no-header --no-emit-index-url --quiet
