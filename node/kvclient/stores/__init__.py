@@ -3,6 +3,7 @@
 All calls block, and may come from several threads. The libraries are imported when they are first needed.
 """
 
+import re
 from pathlib import Path
 
 from kvclient.stores.base import Entry, Store, StoreOptions
@@ -39,7 +40,8 @@ def open_store(url: str, options: StoreOptions | None = None) -> Store:
     """
     scheme, separator, rest = url.partition("://")
     bucket, _, prefix = rest.partition("/")
-    if url and not separator:
+    # With a slash too few, the backups would go into a local folder named "s3:".
+    if url and not separator and not re.match(r"(s3|gs|az|file|https?):", url, re.I):
         return Folder(Path(url))
     if scheme.lower() == "file" and rest.startswith("/"):
         return Folder(Path(rest))

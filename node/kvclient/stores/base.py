@@ -58,8 +58,12 @@ class Store(ABC):
         """Delete a file, if it exists."""
 
     @abstractmethod
+    def scan(self, folder: str = "") -> Iterator[Entry]:
+        """All files in and below ``folder``, in any order and in little memory. Names start at the root."""
+
     def list(self, folder: str = "") -> list[Entry]:
-        """All files in and below ``folder``, sorted by name. Names start at the store's root."""
+        """What `scan` yields, sorted by name."""
+        return sorted(self.scan(folder), key=lambda entry: entry.name)
 
     def read(self, name: str) -> bytes:
         return b"".join(self.get(name))

@@ -102,17 +102,24 @@ class Bucket(Store):
         with suppress(MissingError):
             self._call(name, "deleted", lambda client: obstore.delete(client, self._prefix + name))
 
-    def list(self, folder: str = "") -> list[Entry]:
+    def scan(self, folder: str = "") -> Iterator[Entry]:
         if self._root:
             raise StoreError(f"{self} can't be listed: its name has '//' or a control character")
         top = (self._prefix + folder).rstrip("/") or None
-        found = self._call(folder, "listed", lambda client: obstore.list(client, top).collect())
-        entries = (
-            Entry(one["path"].removeprefix(self._prefix), one["size"], one["last_modified"].timestamp())
-            for one in found
-            if one["path"] != top  # what a cloud's console makes for an empty folder
-        )
-        return sorted(entries, key=lambda entry: entry.name)
+
+        def begin(client: Client) -> Iterator[Any]:
+            pages = iter(obstore.list(client, top, chunk_size=1000))
+            return chain(next(pages, ()), chain.from_iterable(pages))
+
+        found = self._call(folder, "listed", begin)
+        try:
+            for one in found:
+                if (path := one["path"]) != top:  # what a cloud's console makes for an empty folder
+                    yield Entry(
+                        path.removeprefix(self._prefix), one["size"], one["last_modified"].timestamp()
+                    )
+        except _FAILURES as error:
+            raise _explain(self.url(folder), "listed", error) from error
 
     def _connect(self) -> Client:
         try:

@@ -65,21 +65,22 @@ class Folder(Store):
         with _explained(self._path(name), "deleted"):
             self._path(name).unlink(missing_ok=True)
 
-    def list(self, folder: str = "") -> list[Entry]:
+    def scan(self, folder: str = "") -> Iterator[Entry]:
         top = self._path(folder)
         with _explained(top, "listed"):
-            return sorted(self._walk(top), key=lambda entry: entry.name)
+            yield from self._walk(top)
 
     def _walk(self, folder: Path) -> Iterator[Entry]:
+        start = "" if folder == self._root else f"{folder.relative_to(self._root)}/"
         # Whatever is missing was deleted meanwhile. A volume's lost+found belongs to root.
-        with suppress(FileNotFoundError):
-            for path in folder.iterdir():
-                if path.is_dir():
-                    yield from () if path.name == "lost+found" else self._walk(path)
-                elif not _UNFINISHED.fullmatch(path.name):
+        with suppress(FileNotFoundError), os.scandir(folder) as files:
+            for file in files:
+                if file.is_dir():
+                    yield from () if file.name == "lost+found" else self._walk(folder / file.name)
+                elif not _UNFINISHED.fullmatch(file.name):
                     with suppress(FileNotFoundError):
-                        found = path.stat()
-                        yield Entry(str(path.relative_to(self._root)), found.st_size, found.st_mtime)
+                        found = file.stat()
+                        yield Entry(start + file.name, found.st_size, found.st_mtime)
 
     def _path(self, name: str) -> Path:
         if name.startswith("/") or ".." in name.split("/"):
