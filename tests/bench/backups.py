@@ -1,7 +1,7 @@
 """Compares `kvctl backup` with etcd's tools, and measures what a continuous backup costs a member.
 
-The servers are on 127.0.0.1, and the archive is a folder. Half of each value is random. Each step deletes what
-the next ones don't need. On a busy machine, compare the CPU times.
+The servers are on 127.0.0.1, and the archive is a folder. Half of each value is random. Each step deletes
+what the next ones don't need. On a busy machine, compare the CPU times.
 """
 
 import argparse
@@ -106,7 +106,7 @@ def cpu_per_put_us(directory: Path, count: int, *, is_archived: bool) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--megabytes", type=int, default=3000, help="of data; needs 3 times the disk; 0 skips")
+    parser.add_argument("--megabytes", type=int, default=3000, help="needs 3 times the disk; 0 skips")
     parser.add_argument("--puts", type=int, default=200_000, help="for measuring the leader's CPU; 0 skips")
     parser.add_argument("--directory", default="/var/tmp")
     options = parser.parse_args()

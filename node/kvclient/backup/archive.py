@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 from kvnode.backup.changes import Change, Hash, decode_changes
 
-from kvclient.backup.catalog import Catalog, Segment, Snapshot, folder_of
+from kvclient.backup.catalog import Catalog, Segment, Snapshot
 from kvclient.backup.errors import DamagedFileError, ForeignArchiveError
 from kvclient.backup.retention import Retention, files_before
+from kvclient.backup.threads import map_ahead
 from kvclient.stores import DamagedError, Key, MissingError, Store, WrongKeyError, pack, suffix, unpack
 
 __all__ = ["Archive", "Manifest", "Progress"]
@@ -32,6 +33,8 @@ class Manifest(NamedTuple):
     sha256: str
     #: The cluster's hash at the snapshot's revision, unless a compaction came first.
     hash: Hash | None
+    #: CRC-32 of the events of that revision, or 0 if they are unknown.
+    fingerprint: int = 0
 
 
 class Archive:
@@ -39,10 +42,13 @@ class Archive:
 
     def __init__(self, store: Store, key: Key | None = None) -> None:
         self.store, self._key = store, key
+        self.has_key = key is not None
+        #: False if the key is a public one, which only writes.
+        self.can_read = key is None or bool(key.identities)
 
     def catalog(self, cluster_id: int | None = None) -> Catalog:
         """List the archive.  A writer gives its ``cluster_id``, which must be the archive's."""
-        catalog = Catalog(entry.name for entry in self.store.list())
+        catalog = Catalog(self.store.scan())
         if cluster_id is not None and catalog.cluster_id not in (None, cluster_id):
             raise ForeignArchiveError(
                 f"{self.store} has the backups of cluster {catalog.cluster_id:x}, and this is cluster"
@@ -53,9 +59,9 @@ class Archive:
     # Writing.
 
     def put_snapshot_data(
-        self, cluster_id: int, revision: int, time_ms: int, pieces: Iterable[bytes], size_hint: int
+        self, cluster_id: int, snapshot: Snapshot, pieces: Iterable[bytes], size_hint: int
     ) -> Manifest:
-        name = f"{folder_of(cluster_id)}/snapshots/{revision:019}-{time_ms:013}.snapshot{suffix(self._key)}"
+        name = f"{snapshot.stem(cluster_id)}.snapshot{suffix(self._key)}"
         digest = hashlib.sha256()
 
         def stored() -> Iterator[bytes]:
@@ -66,32 +72,34 @@ class Archive:
         size_bytes = self.store.put(name, stored(), size_hint=size_hint)
         return Manifest(name, size_bytes, digest.hexdigest(), None)
 
-    def put_manifest(self, revision: int, time_ms: int, manifest: Manifest) -> Snapshot:
+    def put_manifest(self, snapshot: Snapshot, manifest: Manifest) -> Snapshot:
         data = json.dumps({**manifest._asdict(), "hash": manifest.hash and manifest.hash._asdict()}).encode()
         name = f"{manifest.file.partition('.')[0]}-{_digest(data)}.json"
         self.store.put(name, data)
-        return Snapshot(revision, time_ms, name)
+        return snapshot._replace(name=name)
 
     def pack_segment(self, cluster_id: int, segment: Segment, changes: Iterable[bytes]) -> tuple[str, bytes]:
         """Return name and content of a segment's file.  An upload that is repeated must use the same."""
         data = b"".join(pack([b"".join(changes)], self._key))
-        number, after, last, time_ms, fingerprint, _ = segment
-        name = f"{number:012}-{after}-{last}-{time_ms:013}-{fingerprint:08x}-{_digest(data)}"
-        return f"{folder_of(cluster_id)}/changes/{name}{suffix(self._key)}", data
+        return f"{segment.stem(cluster_id)}-{_digest(data)}{suffix(self._key)}", data
 
-    def prune(self, retention: Retention, now_ms: int) -> list[str]:
-        """Delete the files that are no longer needed, and return their names.
+    def prune(self, retention: Retention, now_ms: int, catalog: Catalog | None = None) -> list[str]:
+        """Delete the files that are no longer needed, by default after a new listing.  Return their names.
 
         Raises:
             DamagedFileError: The snapshot that would replace the older ones is damaged, so they stay.
         """
-        catalog = self.catalog()
+        catalog = catalog or self.catalog()
         kept = retention.oldest_kept(catalog, now_ms)
         if kept is None or not (names := files_before(catalog, kept)):
             return []
         self.check(kept)
-        for name in names:
+        # An interrupted deletion must leave no snapshot that seems usable but isn't.
+        manifests = sum(name.endswith(".json") for name in names)
+        for name in names[:manifests]:
             self.store.delete(name)
+        for _ in map_ahead(self.store.delete, names[manifests:], lambda _: 0):
+            pass
         return names
 
     # Reading.  Each raises DamagedFileError.
@@ -99,7 +107,7 @@ class Archive:
     def manifest(self, snapshot: Snapshot) -> Manifest:
         fields = json.loads(self._read(snapshot.name))
         found = fields["hash"] and Hash(**fields["hash"])
-        return Manifest(fields["file"], fields["size_bytes"], fields["sha256"], found)
+        return Manifest(fields["file"], fields["size_bytes"], fields["sha256"], found, fields["fingerprint"])
 
     def snapshot(self, snapshot: Snapshot, on_progress: Progress = None) -> Iterator[bytes]:
         """Yield a snapshot's bytes.  Damage may show only at the end."""

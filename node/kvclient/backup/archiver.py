@@ -6,25 +6,23 @@ archiver stops reading its watch.  The cluster then sends the rest from its hist
 
 import asyncio
 import logging
-import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final, TypeVar
 
 from kvnode.backup.changes import Change, Hash, Kind
 
 from kvclient.backup.archive import Archive, Progress
 from kvclient.backup.catalog import Catalog, Segment, Snapshot
+from kvclient.backup.clock import is_ahead
 from kvclient.backup.errors import BackupError, ForeignArchiveError
-from kvclient.backup.proving import prove
-from kvclient.backup.reader import ChangeReader, current, events_at, now_ms
-from kvclient.backup.retention import Retention
-from kvclient.backup.schedule import Schedule
+from kvclient.backup.history import check_history, check_revision
+from kvclient.backup.reader import ChangeReader, current, now_ms
 from kvclient.backup.segments import SegmentWriter
 from kvclient.backup.snapshots import ask_hash, take_snapshot
-from kvclient.backup.threads import in_thread
+from kvclient.backup.status import FAILURES, Settings, Status
+from kvclient.backup.threads import in_thread, wait_for_event
+from kvclient.backup.upkeep import Upkeep
 from kvclient.client import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.stores import StoreError
@@ -35,7 +33,6 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_FAILURES: Final = (BackupError, KvClientError, StoreError, OSError)
 _FIRST_RETRY_S: Final = 0.2
 #: A failed snapshot costs the cluster much, so it is repeated less often than the other jobs.
 _MAX_SNAPSHOT_RETRY_S: Final = 300.0
@@ -45,38 +42,6 @@ _LAST_FLUSH_S: Final = 5.0
 _CLOCK_CHECK_S: Final = 30.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
-    """What an archiver does."""
-
-    schedule: Schedule = field(default_factory=lambda: Schedule("0 0 * * *"))
-    is_continuous: bool = False
-    retention: Retention = field(default_factory=Retention)
-    #: Prove the archive after each snapshot, and delete nothing unless that succeeds.
-    proves: bool = False
-    scratch: Path | None = None
-    #: Time between segments, and between polls for leases and users.
-    interval_s: float = 4.0
-    #: Time between the hashes that proofs compare with.
-    hash_interval_s: float = 3600.0
-
-
-@dataclass(slots=True)
-class Status:
-    """How an archiver is doing.  Times are since 1970; 0 means never."""
-
-    snapshot: Snapshot | None = None
-    proven_ms: int = 0
-    #: The last revision in a stored segment.
-    revision: int = 0
-    #: The store has all changes up to this time, so the time since then is the archive's lag.
-    complete_ms: int = 0
-    #: How often a compaction has outrun the archiver.
-    gaps: int = 0
-    #: The last error of each job that is failing.
-    errors: dict[str, str] = field(default_factory=dict)
-
-
 class Archiver:
     """Backs up the client's cluster.  With authentication, the client needs the role root."""
 
@@ -84,14 +49,24 @@ class Archiver:
         self._client, self._archive, self._settings = client, archive, settings
         self.status = Status()
         self._needs_snapshot = asyncio.Event()
+        #: Callers of `snapshot_now` whose snapshot has not begun, and those whose snapshot has.
+        self._asking: list[asyncio.Future[Snapshot]] = []
+        self._waiting: list[asyncio.Future[Snapshot]] = []
+        self._upkeep = Upkeep(archive, settings, self.status)
         self._hash: Hash | None = None
         self._progress_ms = 0
 
     async def run_once(self, on_progress: Progress = None) -> Snapshot:
         """Take one snapshot, prove it if the settings say so, and apply the retention."""
         snapshot = await self._snapshot(on_progress)
-        await self._prove_and_prune()
+        await self._upkeep.run_once()
         return snapshot
+
+    async def snapshot_now(self) -> Snapshot:
+        """Have `run` take a snapshot that begins after this call.  Raises BackupError if `run` ends first."""
+        self._asking.append(future := asyncio.get_running_loop().create_future())
+        self._needs_snapshot.set()
+        return await future
 
     async def run(self) -> None:
         """Work until cancelled.  Whatever fails is logged and tried again.
@@ -99,17 +74,21 @@ class Archiver:
         Raises:
             ForeignArchiveError: The archive is not this cluster's.
         """
-        cluster_id = (await self._persist("start", lambda: current(self._client))).cluster_id
-        catalog = await self._persist("start", lambda: in_thread(lambda: self._archive.catalog(cluster_id)))
-        self.status.snapshot = catalog.snapshots[-1] if catalog.snapshots else None
+        try:
+            await self._run()
+        finally:
+            for future in (*self._asking, *self._waiting):
+                if not future.done():
+                    future.set_exception(BackupError("the archiver has stopped"))
+
+    async def _run(self) -> None:
+        cluster_id, end = await self._persist("start", self._start)
         jobs = []
         if self._settings.is_continuous:
-            writer = SegmentWriter(
-                self._archive, cluster_id, await self._persist("start", lambda: self._end(catalog))
-            )
+            writer = SegmentWriter(self._archive, cluster_id, end)
             follow = self._persist("watch", lambda: self._follow(cluster_id, writer))
             jobs = [follow, self._upload(writer), self._ask_hashes(writer)]
-        tasks = [asyncio.create_task(job) for job in (*jobs, self._take_snapshots())]
+        tasks = [asyncio.create_task(job) for job in (*jobs, self._take_snapshots(), self._upkeep.run())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
             done.pop().result()
@@ -118,8 +97,30 @@ class Archiver:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             if jobs:
-                with suppress(*_FAILURES):
+                with suppress(*FAILURES):
                     await asyncio.wait_for(writer.flush(), _LAST_FLUSH_S)
+
+    async def _start(self) -> tuple[int, Segment]:
+        """Return the cluster's ID and the segment to go on from."""
+        header, status = await current(self._client), self.status
+        catalog = await in_thread(lambda: self._archive.catalog(header.cluster_id))
+        await check_history(self._client, self._archive, catalog)
+        newest = next(catalog.windows(), None)
+        status.catalog, status.snapshot = catalog, newest and newest.snapshot
+        if newest is None or (self._settings.is_continuous and newest.problem):
+            self._needs_snapshot.set()
+        if not self._archive.has_key and any(each.name.endswith(".age") for each in catalog.snapshot_data):
+            logger.warning(
+                "%s has encrypted files, but without a key the new ones are not", self._archive.store
+            )
+        return header.cluster_id, self._end(catalog, newest.snapshot.revision if newest else header.revision)
+
+    def _end(self, catalog: Catalog, revision: int) -> Segment:
+        if not catalog.segments:
+            return Segment(catalog.last_number, revision, revision, 0, 0)
+        last = catalog.segments[-1]
+        self.status.revision, self.status.stored_ms = last.last, last.time_ms
+        return last._replace(number=catalog.last_number)
 
     async def _persist(
         self, job: str, work: Callable[[], Awaitable[T]], max_wait_s: float = _MAX_RETRY_S
@@ -130,76 +131,44 @@ class Archiver:
                 result = await work()
             except ForeignArchiveError:
                 raise
-            except _FAILURES as error:
-                self._failed(job, error)
+            except FAILURES as error:
+                self.status.note_failure(job, error)
             else:
-                self._succeeded(job)
+                self.status.note_success(job)
                 return result
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, max_wait_s)
-
-    def _failed(self, job: str, error: Exception) -> None:
-        if job not in self.status.errors:
-            logger.warning("%s failed: %s", job, error)
-        self.status.errors[job] = str(error)
-
-    def _succeeded(self, job: str) -> None:
-        if self.status.errors.pop(job, None) is not None:
-            logger.info("%s works again", job)
 
     # Snapshots.
 
     async def _take_snapshots(self) -> None:
         while True:
             last = self.status.snapshot
-            wait_s = 0 if last is None else (self._settings.schedule.due_ms(last.time_ms) - now_ms()) / 1000
+            wait_s = self._settings.schedule.wait_s(last.time_ms if last else 0, now_ms())
             if wait_s > 0 and not self._needs_snapshot.is_set():
-                await _wait(self._needs_snapshot, min(wait_s, _CLOCK_CHECK_S))
+                await wait_for_event(self._needs_snapshot, min(wait_s, _CLOCK_CHECK_S))
                 continue
-            self._needs_snapshot.clear()
-            await self._persist("snapshot", self._snapshot, _MAX_SNAPSHOT_RETRY_S)
-            try:
-                await self._prove_and_prune()
-            except _FAILURES as error:
-                self.status.errors["upkeep"] = str(error)
-                logger.warning("old backups are kept, because the proof or their deletion failed: %s", error)
-            else:
-                self.status.errors.pop("upkeep", None)
+            snapshot = await self._persist("snapshot", self._snapshot, _MAX_SNAPSHOT_RETRY_S)
+            with suppress(StoreError):
+                self.status.catalog = await in_thread(self._archive.catalog)
+            while self._waiting:
+                if not (future := self._waiting.pop()).done():
+                    future.set_result(snapshot)
+            self._upkeep.has_new_snapshot.set()
 
     async def _snapshot(self, on_progress: Progress = None) -> Snapshot:
+        self._needs_snapshot.clear()
+        self._waiting, self._asking = [*self._waiting, *self._asking], []
         snapshot = self.status.snapshot = await take_snapshot(self._client, self._archive, on_progress)
         logger.info("saved a snapshot of revision %d in %s", snapshot.revision, self._archive.store)
         return snapshot
 
-    async def _prove_and_prune(self) -> None:
-        if self._settings.proves:
-            proof = await in_thread(lambda: prove(self._archive, scratch=self._settings.scratch))
-            self.status.proven_ms = now_ms()
-            logger.info("restored revision %d, and its hash is the cluster's", proof.restored_revision)
-        if deleted := await in_thread(lambda: self._archive.prune(self._settings.retention, now_ms())):
-            logger.info("deleted %d old files", len(deleted))
-
     # Changes.
-
-    async def _end(self, catalog: Catalog) -> Segment:
-        """Return the segment to go on from.  Ask for a snapshot unless one leads up to it."""
-        newest = self.status.snapshot
-        if newest is None or catalog.window(newest).problem:
-            self._needs_snapshot.set()
-        if not catalog.segments:
-            revision = newest.revision if newest else (await current(self._client)).revision
-            return Segment(0, revision, revision, 0, 0, "")
-        last = catalog.segments[-1]
-        events = await events_at(self._client, last.last) if last.fingerprint else None
-        if events is not None and zlib.crc32(events) != last.fingerprint:
-            raise ForeignArchiveError(
-                f"revision {last.last} of the cluster is not the one in {self._archive.store}:"
-                " the cluster was recreated or has lost data, and needs a new archive"
-            )
-        return last
 
     async def _follow(self, cluster_id: int, writer: SegmentWriter) -> None:
         while True:
+            # While the cluster could not be reached, it may have gone back to older data.
+            await check_revision(self._client, self._archive, writer.open.last, writer.open.fingerprint)
             reader = ChangeReader(
                 self._client, cluster_id, writer.open.last, poll_s=self._settings.interval_s
             )
@@ -222,7 +191,7 @@ class Archiver:
                 self._needs_snapshot.set()
 
     async def _caught_up(self, writer: SegmentWriter, progress: Change) -> None:
-        self._succeeded("watch")
+        self.status.note_success("watch")
         self._progress_ms = progress.time_ms
         found, self._hash = self._hash, None
         if found is not None:
@@ -230,10 +199,15 @@ class Archiver:
 
     async def _upload(self, writer: SegmentWriter) -> None:
         while True:
-            await _wait(writer.is_full, self._settings.interval_s)
-            progress_ms = self._progress_ms
+            await wait_for_event(writer.is_full, self._settings.interval_s)
+            progress_ms, status = self._progress_ms, self.status
             await self._persist("upload", writer.flush)
-            self.status.revision, self.status.complete_ms = writer.stored.last, progress_ms
+            if is_ahead(status.stored_ms, writer.stored.time_ms):
+                # A restore to a time can't get past the changes that have the wrong times.
+                logger.warning("the clock was set back; taking a new snapshot")
+                self._needs_snapshot.set()
+            status.revision, status.stored_ms = writer.stored.last, writer.stored.time_ms
+            status.complete_ms = progress_ms
 
     async def _ask_hashes(self, writer: SegmentWriter) -> None:
         hashed = 0
@@ -243,9 +217,3 @@ class Archiver:
                 hashed = writer.open.last
                 with suppress(KvClientError):  # proofs use an earlier hash until the next one
                     self._hash = await ask_hash(self._client, None, hashed)
-
-
-async def _wait(event: asyncio.Event, timeout_s: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()

@@ -1,56 +1,24 @@
 """What an archive holds, and what can be restored from it, judging by the names of its files alone."""
 
 import re
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator
+from copy import copy
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Final, NamedTuple
+from typing import Final
 
 from kvclient.backup.errors import BackupError, ForeignArchiveError
+from kvclient.backup.names import FORMAT_VERSION, Segment, Segments, Snapshot, folder_of, parse_snapshot
+from kvclient.stores import Entry
 
-__all__ = ["Catalog", "Point", "Segment", "Snapshot", "Window", "folder_of", "time_text"]
+__all__ = ["Catalog", "Point", "Segment", "Snapshot", "Window", "time_text"]
 
-FORMAT_VERSION: Final = 1
-
-_FOLDER: Final = re.compile(r"v(\d+)-([0-9a-f]{16})/((?:snapshots|changes)/.*)")
-_SNAPSHOT: Final = re.compile(r"snapshots/(\d{19})-(\d{13})-[0-9a-f]{32}\.json")
-_DATA: Final = re.compile(r"snapshots/(\d{19})-(\d{13})\.snapshot\.zst(?:\.age)?")
-_SEGMENT: Final = re.compile(
-    r"changes/(\d{12})-(\d+)-(\d+)-(\d{13})-([0-9a-f]{8})-[0-9a-f]{32}\.zst(?:\.age)?"
-)
-
-
-def folder_of(cluster_id: int) -> str:
-    return f"v{FORMAT_VERSION}-{cluster_id:016x}"
+_FOLDER: Final = re.compile(r"v(\d+)-([0-9a-f]{16})/(?:snapshots|changes)/")
 
 
 def time_text(time_ms: int) -> str:
     moment = datetime.fromtimestamp(time_ms // 1000, UTC)
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
-
-
-class Snapshot(NamedTuple):
-    """A file of a snapshot."""
-
-    revision: int
-    time_ms: int
-    name: str
-
-
-class Segment(NamedTuple):
-    """A file of changes, which leads from revision ``after`` to revision ``last``."""
-
-    number: int
-    after: int
-    last: int
-    time_ms: int
-    #: CRC-32 of the events of revision ``last``, or 0 if they are unknown.
-    fingerprint: int
-    name: str
-
-    def follows(self, snapshot: Snapshot) -> bool:
-        """Return whether it may have changes that the snapshot lacks."""
-        return (self.last, self.time_ms) >= (snapshot.revision, snapshot.time_ms)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +39,7 @@ class Window:
     """A snapshot, and the segments that follow it without a break."""
 
     snapshot: Snapshot
-    segments: list[Segment] = field(default_factory=list)
+    segments: Segments
     #: Why later segments can't be used.
     problem: str = ""
     #: Whether that is because files are missing, and not because of a compaction.
@@ -84,18 +52,15 @@ class Window:
             return self.snapshot.revision <= point.revision <= self.last_revision
         return point.time_ms is None or self.snapshot.time_ms <= point.time_ms <= self.last_time_ms
 
-    def segments_to(self, point: Point) -> list[Segment]:
+    def segments_to(self, point: Point) -> Segments:
         """Return the segments that a restore of the point reads."""
-        needed = []
         revision, time_ms = self.snapshot.revision, self.snapshot.time_ms
-        for segment in self.segments:
-            if point.revision is not None and revision >= point.revision:
-                break
-            if point.time_ms is not None and time_ms >= point.time_ms:
-                break
-            needed.append(segment)
-            revision, time_ms = segment.last, segment.time_ms
-        return needed
+        for index, (_, _, last, last_ms) in enumerate(self.segments.spans()):
+            has_revision = point.revision is not None and revision >= point.revision
+            if has_revision or (point.time_ms is not None and time_ms >= point.time_ms):
+                return self.segments[:index]
+            revision, time_ms = last, last_ms
+        return self.segments
 
 
 class Catalog:
@@ -105,19 +70,29 @@ class Catalog:
         ForeignArchiveError: There are files of several clusters, or of a later format.
     """
 
-    def __init__(self, names: Iterable[str]) -> None:
+    def __init__(self, files: Iterable[str | Entry]) -> None:
         self.cluster_id: int | None = None
         #: The manifests.  A snapshot counts only once it has one.
         self.snapshots: list[Snapshot] = []
         self.snapshot_data: list[Snapshot] = []
-        self.segments: list[Segment] = []
-        for name in names:
-            if found := _FOLDER.fullmatch(name):
-                self._add(name, int(found[1]), int(found[2], 16), found[3])
+        packed = []
+        for file in files:
+            name, size_bytes = (file, 0) if isinstance(file, str) else (file.name, file.size)
+            if found := _FOLDER.match(name):
+                self._check_folder(name, int(found[1]), int(found[2], 16))
+                if segment := Segments.pack(name, size_bytes):
+                    packed.append(segment)
+                elif snapshot := parse_snapshot(name):
+                    (self.snapshots if name.endswith(".json") else self.snapshot_data).append(snapshot)
         self.snapshots.sort()
-        self.segments.sort()
+        packed.sort()
+        # `join` would need 80 more bytes for each segment.
+        joined = bytearray()
+        for segment in packed:
+            joined += segment
+        self.segments = Segments(self.cluster_id or 0, memoryview(joined))
 
-    def _add(self, name: str, version: int, cluster_id: int, rest: str) -> None:
+    def _check_folder(self, name: str, version: int, cluster_id: int) -> None:
         if version != FORMAT_VERSION:
             raise ForeignArchiveError(f"{name} has archive format {version}, which needs a newer kvctl")
         if self.cluster_id not in (None, cluster_id):
@@ -125,42 +100,73 @@ class Catalog:
                 f"there are archives of two clusters, {self.cluster_id:x} and {cluster_id:x}; move one away"
             )
         self.cluster_id = cluster_id
-        if found := _SEGMENT.fullmatch(rest):
-            number, after, last, time_ms = map(int, found.groups()[:4])
-            self.segments.append(Segment(number, after, last, time_ms, int(found[5], 16), name))
-        elif found := _SNAPSHOT.fullmatch(rest):
-            self.snapshots.append(Snapshot(int(found[1]), int(found[2]), name))
-        elif found := _DATA.fullmatch(rest):
-            self.snapshot_data.append(Snapshot(int(found[1]), int(found[2]), name))
 
-    def window(self, snapshot: Snapshot, damaged: Iterable[str] = ()) -> Window:
-        """Return how far the snapshot can be brought forward without the damaged files."""
-        window = Window(snapshot, last_revision=snapshot.revision, last_time_ms=snapshot.time_ms)
-        number = 0
-        for segment in self.segments:
-            if segment.follows(snapshot):
-                skips_revisions = segment.after > window.last_revision
-                if segment.number > number + 1 and (skips_revisions or window.segments):
-                    missing = f"{segment.name.partition('/')[0]}/changes/{segment.number - 1:012}-*"
+    @property
+    def last_number(self) -> int:
+        """The highest number that a segment has had."""
+        return max(
+            [0, *(each.number for each in self.segments[-1:]), *(each.segment for each in self.snapshots)]
+        )
+
+    def since(self, kept: Snapshot) -> "Catalog":
+        """Return the files that this snapshot and the later ones need.
+
+        That includes the segment before theirs.  Its number tells a gap from a missing file, and if it is the
+        last one, the next segment continues it.
+        """
+        rest = copy(self)
+        rest.snapshots = [each for each in self.snapshots if each[:2] >= kept[:2]]
+        rest.snapshot_data = [each for each in self.snapshot_data if each[:2] >= kept[:2]]
+        rest.segments = self.segments[max(rest._starts()[0] - 1, 0) :]
+        return rest
+
+    def _starts(self) -> list[int]:
+        """Return for each snapshot the index of the first segment that may have changes which it lacks."""
+        starts, waiting = [], self.snapshots[::-1]
+        for index, (number, _, last, _) in enumerate(self.segments.spans()):
+            while waiting and (last, number) > (waiting[-1].revision, waiting[-1].segment):
+                starts.append(index)
+                waiting.pop()
+            if not waiting:
+                break
+        return starts + [len(self.segments)] * len(waiting)
+
+    def windows(self, damaged: Collection[str] = ()) -> Iterator[Window]:
+        """Yield how far each snapshot can be brought forward without the damaged files, newest first."""
+        later: tuple[int, Window, int] | None = None
+        for snapshot, start in zip(reversed(self.snapshots), reversed(self._starts()), strict=True):
+            if snapshot.name in damaged:
+                continue
+            window = Window(snapshot, Segments(), last_revision=snapshot.revision)
+            stop, end_ms = start, 0
+            former = max(snapshot.segment, self.segments[start - 1].number if start else 0)
+            for number, after, last, time_ms in self.segments[start:].spans():
+                skips_revisions = after > window.last_revision
+                if number > former + 1 and (skips_revisions or stop > start):
+                    missing = f"{folder_of(self.segments.cluster_id)}/changes/{number - 1:012}-*"
                     window.problem, window.lacks_files = f"{missing} is missing", True
                 elif skips_revisions:
-                    lost = f"{window.last_revision + 1} to {segment.after}"
+                    lost = f"{window.last_revision + 1} to {after}"
                     window.problem = f"revisions {lost} were compacted before they could be archived"
-                elif segment.name in damaged:
-                    window.problem, window.lacks_files = f"{segment.name} is damaged", True
+                elif damaged and (name := self.segments[stop].name) in damaged:
+                    window.problem, window.lacks_files = f"{name} is damaged", True
                 if window.problem:
                     break
-                window.segments.append(segment)
-                window.last_revision = max(window.last_revision, segment.last)
-                window.last_time_ms = max(window.last_time_ms, segment.time_ms)
-            number = segment.number
-        return window
+                if later is not None and stop == later[0]:
+                    # The rest is the later window's.  So is the end's time, even if the clock was ahead.
+                    _, rest, end_ms = later
+                    stop += len(rest.segments)
+                    window.last_revision = rest.last_revision
+                    window.problem, window.lacks_files = rest.problem, rest.lacks_files
+                    break
+                window.last_revision, end_ms = max(window.last_revision, last), max(end_ms, time_ms)
+                stop, former = stop + 1, number
+            window.segments, window.last_time_ms = self.segments[start:stop], max(snapshot.time_ms, end_ms)
+            if window.segments:
+                later = start, window, end_ms
+            yield window
 
-    def windows(self, damaged: Iterable[str] = ()) -> Iterator[Window]:
-        """Yield the window of each snapshot, newest first."""
-        return (self.window(each, damaged) for each in reversed(self.snapshots) if each.name not in damaged)
-
-    def choose(self, point: Point, damaged: Iterable[str] = ()) -> Window:
+    def choose(self, point: Point, damaged: Collection[str] = ()) -> Window:
         """Return the window with the newest snapshot from which the point can be restored.
 
         Raises:
@@ -168,7 +174,7 @@ class Catalog:
         """
         if not self.snapshots:
             raise BackupError("there is no backup at this place")
-        latest = max([self.snapshots[-1].revision, *(segment.last for segment in self.segments)])
+        latest = max(self.snapshots[-1].revision, max((span[2] for span in self.segments.spans()), default=0))
         is_latest = point == Point()
         #: Distance from the point, revision, time, and what is in between.
         ends: list[tuple[int, int, int, str]] = []

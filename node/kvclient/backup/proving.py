@@ -1,23 +1,27 @@
 """Proves that an archive can be restored.  All calls block."""
 
 import tempfile
+from itertools import chain
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.backup.changes import Hash
 from kvnode.backup.replay import Replay
 from kvnode.backup.restore import restore
 from kvnode.storage.engines import DiskEngines
-from kvnode.storage.errors import StorageError
+from kvnode.storage.errors import SnapshotError, StorageError
 
 from kvclient.backup.archive import Archive, Progress
-from kvclient.backup.catalog import Point, Segment, Snapshot, Window
+from kvclient.backup.catalog import Catalog, Point, Segment, Snapshot, Window
 from kvclient.backup.errors import BackupError, DamagedFileError
-from kvclient.backup.restoring import replayed, write_file
+from kvclient.backup.restoring import replayed
 from kvclient.backup.threads import map_ahead
 from kvclient.offline import SnapshotFileError, hash_of
 
 __all__ = ["Proof", "prove"]
+
+#: The memory that reading a snapshot from a bucket may need.
+_SNAPSHOT_BYTES: Final = 8 << 20
 
 
 class Proof(NamedTuple):
@@ -30,63 +34,74 @@ class Proof(NamedTuple):
     hash: Hash
 
 
-def prove(archive: Archive, *, scratch: Path | None = None, on_progress: Progress = None) -> Proof:
+def prove(
+    archive: Archive,
+    *,
+    catalog: Catalog | None = None,
+    scratch: Path | None = None,
+    on_progress: Progress = None,
+) -> Proof:
     """Check every file, restore the latest state, and compare it with the cluster's last recorded hash.
 
     Args:
+        catalog: The files to prove; by default all.
         scratch: A directory with room for twice the data.
     Raises:
         BackupError: The proof has failed.
         StoreError: The store can't be reached.
     """
-    files = _check_files(archive)
-    with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as directory:
-        file, data_dir = Path(directory, "snapshot"), Path(directory, "data")
+    catalog = catalog or archive.catalog()
+    files = _check_files(archive, catalog)
+    with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as name:
+        directory = Path(name)
 
-        def write(replay: Replay, window: Window) -> Proof:
+        def restore_and_hash(replay: Replay, window: Window) -> tuple[Proof, int]:
             expected = replay.hash or archive.manifest(window.snapshot).hash
             if expected is None:
                 raise BackupError("the latest snapshot has no hash to compare with; take another backup")
             # The hash depends on the compaction mark.  The result still has all records that it covers.
             replay.compact_revision = expected.compact_revision
-            write_file(replay.pieces(), file)
-            return Proof(files, replay.revision, expected)
+            try:
+                restore(
+                    replay,
+                    directory / "data",
+                    engines=DiskEngines(),
+                    name="proof",
+                    initial_cluster={"proof": ["http://localhost:2380"]},
+                    initial_cluster_token="",
+                )
+                found = hash_of(directory / "data", revision=expected.revision, scratch=directory)
+            except SnapshotError:
+                raise
+            except (StorageError, SnapshotFileError) as error:
+                raise BackupError(f"revision {replay.revision} can't be restored: {error}") from error
+            return Proof(files, replay.revision, expected), found.hash
 
-        proof = replayed(archive, Point(), write, scratch=Path(directory), on_progress=on_progress)
-        try:
-            members = {"proof": ["http://localhost:2380"]}
-            restore(
-                file,
-                data_dir,
-                engines=DiskEngines(),
-                name="proof",
-                initial_cluster=members,
-                initial_cluster_token="",
-            )
-            file.unlink()
-            found = hash_of(data_dir, revision=proof.hash.revision, scratch=Path(directory))
-        except (StorageError, SnapshotFileError) as error:
-            raise BackupError(f"revision {proof.restored_revision} can't be restored: {error}") from error
-    if found.hash != proof.hash.value:
+        proof, value = replayed(
+            archive, Point(), restore_and_hash, catalog=catalog, scratch=directory, on_progress=on_progress
+        )
+    if value != proof.hash.value:
         raise BackupError(
-            f"at revision {proof.hash.revision} the restored data have the hash {found.hash},"
+            f"at revision {proof.hash.revision} the restored data have the hash {value},"
             f" but the cluster had {proof.hash.value}"
         )
     return proof
 
 
-def _check_files(archive: Archive) -> int:
-    def damage_of(file: Snapshot | Segment) -> str:
+def _check_files(archive: Archive, catalog: Catalog) -> int:
+    def damage_of(file: Snapshot | Segment) -> tuple[str, str]:
         try:
             archive.check(file)
         except DamagedFileError as error:
             # Retention may have deleted it since it was listed.
-            return str(error) if archive.store.exists(file.name) else ""
-        return ""
+            return file.name, str(error) if archive.store.exists(file.name) else ""
+        return file.name, ""
 
-    catalog = archive.catalog()
-    files: list[Snapshot | Segment] = [*catalog.snapshots, *catalog.segments]
-    damaged = {file.name: text for file, text in zip(files, map_ahead(damage_of, files), strict=True) if text}
+    def size_of(file: Snapshot | Segment) -> int:
+        return file.size_bytes if isinstance(file, Segment) else _SNAPSHOT_BYTES
+
+    files = chain[Snapshot | Segment](catalog.snapshots, catalog.segments)
+    damaged = {name: text for name, text in map_ahead(damage_of, files, size_of) if text}
     problems = [*damaged.values(), *sorted({each.problem for each in catalog.windows() if each.lacks_files})]
     if problems:
         try:
@@ -95,4 +110,4 @@ def _check_files(archive: Archive) -> int:
             latest = str(error)
         more = [f"{len(problems) - 3} more files are damaged"] if len(problems) > 3 else []
         raise BackupError("; ".join([*problems[:3], *more, latest]))
-    return len(files)
+    return len(catalog.snapshots) + len(catalog.segments)

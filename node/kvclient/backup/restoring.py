@@ -8,7 +8,7 @@ from functools import partial
 from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.backup.changes import Change, decode_changes
 from kvnode.backup.replay import Replay
@@ -16,11 +16,13 @@ from kvnode.storage.directories import sync_directory
 from kvnode.storage.errors import SnapshotError
 
 from kvclient.backup.archive import Archive, Progress
-from kvclient.backup.catalog import Point, Window
+from kvclient.backup.catalog import Catalog, Point, Window
 from kvclient.backup.errors import BackupError, DamagedFileError
-from kvclient.backup.threads import map_ahead
+from kvclient.backup.threads import map_ahead, read_ahead
+from kvclient.offline import SnapshotFileError, restore_snapshot
+from kvclient.output.printer import RestoredSnapshot
 
-__all__ = ["Restored", "replayed", "restore_file", "write_file"]
+__all__ = ["Restored", "replayed", "restore_directory", "restore_file"]
 
 logger = logging.getLogger(__name__)
 
@@ -49,10 +51,39 @@ def restore_file(
     """
 
     def write(replay: Replay, window: Window) -> Restored:
-        write_file(replay.pieces(), path)
+        _write_file(replay.pieces(), path)
         return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms)
 
     return replayed(archive, point, write, scratch=scratch or path.parent, on_progress=on_progress)
+
+
+def restore_directory(
+    archive: Archive,
+    point: Point,
+    data_dir: Path,
+    *,
+    scratch: Path | None = None,
+    on_progress: Progress = None,
+    **member: Any,
+) -> tuple[Restored, RestoredSnapshot]:
+    """Create a member's data directory, with the keywords of `restore_snapshot` and its errors.
+
+    Members that restore the same revision from the same files get the same cluster ID.  Also raises like
+    `restore_file`.
+    """
+
+    def write(replay: Replay, window: Window) -> tuple[Restored, RestoredSnapshot]:
+        try:
+            made = restore_snapshot(replay, data_dir, **member)
+        except SnapshotFileError as error:
+            if isinstance(error.__cause__, SnapshotError):
+                raise error.__cause__ from None  # an older snapshot may do
+            raise
+        return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms), made
+
+    # Not /tmp, which is often small or in memory.
+    scratch = scratch or next(parent for parent in data_dir.absolute().parents if parent.is_dir())
+    return replayed(archive, point, write, scratch=scratch, on_progress=on_progress)
 
 
 def replayed(
@@ -60,11 +91,12 @@ def replayed(
     point: Point,
     use: Callable[[Replay, Window], T],
     *,
+    catalog: Catalog | None = None,
     scratch: Path | None = None,
     on_progress: Progress = None,
 ) -> T:
     """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it."""
-    catalog = archive.catalog()
+    catalog = catalog or archive.catalog()
     damaged: dict[str, str] = {}
     while True:
         try:
@@ -98,7 +130,8 @@ def _replay(
     # The replay reads the changes twice, so they are downloaded first.
     with tempfile.TemporaryFile(dir=scratch) as spool:
         segments = window.segments_to(point)
-        for segment, stored in zip(segments, map_ahead(archive.stored_segment, segments), strict=True):
+        downloads = map_ahead(archive.stored_segment, segments, lambda segment: segment.size_bytes)
+        for segment, stored in zip(segments, downloads, strict=True):
             spool.writelines(map(Change.encode, archive.changes(segment, stored)))
 
         def changes() -> Iterator[Change]:
@@ -106,10 +139,11 @@ def _replay(
             return takewhile(is_wanted, decode_changes(iter(partial(spool.read, _READ_BYTES), b"")))
 
         name = archive.store.url(window.snapshot.name)
-        return use(Replay(name, archive.snapshot(window.snapshot, on_progress), changes), window)
+        pieces = read_ahead(archive.snapshot(window.snapshot, on_progress))
+        return use(Replay(name, pieces, changes, origin=window.snapshot.name), window)
 
 
-def write_file(pieces: Iterable[bytes], path: Path) -> None:
+def _write_file(pieces: Iterable[bytes], path: Path) -> None:
     """Write a snapshot and its SHA-256.  The file gets its name only when it is complete."""
     descriptor, part = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".part")
     try:

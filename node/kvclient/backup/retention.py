@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from kvclient.backup.catalog import Catalog, Snapshot
+from kvclient.backup.clock import is_ahead
 
 __all__ = ["Retention", "files_before"]
 
@@ -25,17 +26,16 @@ class Retention:
             positions.append(len(snapshots) - max(self.count, 1))
         if self.days is not None:
             # The first moment of the period needs the last snapshot before it.
-            positions.append(sum(each.time_ms <= now_ms - self.days * _DAY_MS for each in snapshots) - 1)
+            first_ms = now_ms - self.days * _DAY_MS
+            recent = (each.time_ms > first_ms and not is_ahead(each.time_ms, now_ms) for each in snapshots)
+            positions.append([*recent, True].index(True) - 1)
         return snapshots[max(min(positions), 0)] if snapshots and positions else None
 
 
 def files_before(catalog: Catalog, kept: Snapshot) -> list[str]:
-    """Return the files that neither this snapshot nor a later one needs, in the order of their deletion.
-
-    Manifests come first, so an interrupted deletion leaves no snapshot that seems usable but isn't.  The last
-    segment stays, because the next one continues its numbers.
-    """
+    """Return the files that neither this snapshot nor a later one needs, manifests first."""
+    unneeded = len(catalog.segments) - len(catalog.since(kept).segments)
     return [
         *(each.name for each in (*catalog.snapshots, *catalog.snapshot_data) if each[:2] < kept[:2]),
-        *(segment.name for segment in catalog.segments[:-1] if not segment.follows(kept)),
+        *(segment.name for segment in catalog.segments[:unneeded]),
     ]

@@ -5,6 +5,8 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
+from kvclient.backup.clock import is_ahead
+
 __all__ = ["Schedule"]
 
 
@@ -28,6 +30,10 @@ class Schedule:
             raise ValueError(
                 f"{expression!r} is not a cron schedule such as '0 3 * * *': {problem}"
             ) from None
+
+    def wait_s(self, last_ms: int, now_ms: int) -> float:
+        """Return the time until the next run.  It is due at once if the last one's time is 0 or was wrong."""
+        return 0 if not last_ms or is_ahead(last_ms, now_ms) else (self.due_ms(last_ms) - now_ms) / 1000
 
     def due_ms(self, last_ms: int) -> int:
         """Return when the run after the one at ``last_ms`` is due.

@@ -9,6 +9,7 @@ from kvnode.backup.changes import Change, Kind
 
 from kvclient.backup.archive import Archive
 from kvclient.backup.catalog import Segment
+from kvclient.backup.clock import steady
 from kvclient.backup.threads import in_thread
 
 __all__ = ["SegmentWriter"]
@@ -43,13 +44,14 @@ class SegmentWriter:
         """Add a change.  Wait if the store is too slow."""
         if self.is_full.is_set():
             await self._is_empty.wait()
-        number, after, _, time_ms, fingerprint, _ = self.open
+        number, after, _, time_ms, fingerprint, _, _ = self.open
         if change.time_ms < time_ms:  # the clock was set back
-            change = change._replace(time_ms=time_ms)
+            change = change._replace(time_ms=steady(change.time_ms, time_ms))
         if change.kind is Kind.EVENTS:
             fingerprint = zlib.crc32(change.data)
-        self.open = Segment(number, after, change.revision, change.time_ms, fingerprint, "")
-        self._has_news |= change.kind is not Kind.PROGRESS or change.time_ms - self.stored.time_ms >= _IDLE_MS
+        self.open = Segment(number, after, change.revision, change.time_ms, fingerprint)
+        idle_ms = abs(change.time_ms - self.stored.time_ms)
+        self._has_news |= change.kind is not Kind.PROGRESS or idle_ms >= _IDLE_MS
         self._changes.append(change.encode())
         self._size_bytes += len(self._changes[-1]) + _CHANGE_BYTES
         self._is_empty.clear()

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
 from kvnode.backup.changes import Hash
@@ -11,11 +11,13 @@ from kvnode.storage.snapshots import SnapshotReader
 
 from kvclient.backup.archive import Archive, Progress
 from kvclient.backup.catalog import Snapshot
+from kvclient.backup.clock import steady
 from kvclient.backup.errors import BackupError, ForeignArchiveError
+from kvclient.backup.history import check_history, fingerprint_at
 from kvclient.backup.reader import current, now_ms
 from kvclient.backup.threads import in_thread
 from kvclient.client import Client
-from kvclient.errors import CompactedError
+from kvclient.errors import CompactedError, KvClientError
 from kvclient.maintenance import SnapshotChunk
 
 __all__ = ["ask_hash", "take_snapshot"]
@@ -33,23 +35,20 @@ async def take_snapshot(client: Client, archive: Archive, on_progress: Progress 
     """
     before = await current(client)
     catalog = await in_thread(lambda: archive.catalog(before.cluster_id))
-    reached = max(
-        [0, *(each.revision for each in catalog.snapshots), *(each.last for each in catalog.segments)]
-    )
-    if (revision := (await current(client)).revision) < reached:
-        raise ForeignArchiveError(
-            f"the cluster is at revision {revision}, but the archive has reached {reached}:"
-            " the cluster was recreated or has lost data, and needs a new archive"
-        )
+    await check_history(client, archive, catalog)
+    revision = (await current(client)).revision
+    number = max((each.number for each in (*catalog.snapshots, *catalog.snapshot_data)), default=0) + 1
+    former_ms = max((each.time_ms for each in catalog.snapshots[-1:]), default=0)
     async with aclosing(client.maintenance.snapshot()) as chunks:
         first, reader = await anext(chunks), SnapshotReader(allows_digest=True)
         try:
             reader.feed(first.data)
         except SnapshotError:
             raise ForeignArchiveError(f"{first.endpoint} is not kvcluster, so it can't be archived") from None
-        header, time_ms = reader.header, now_ms()
+        header = reader.header
         if header is None or header.cluster_id != before.cluster_id or header.revision < revision:
             raise BackupError(f"the snapshot of {first.endpoint} is behind the cluster; try again")
+        snapshot = Snapshot(header.revision, number, catalog.last_number, steady(now_ms(), former_ms))
         queue: asyncio.Queue[bytes | Exception] = asyncio.Queue(4)
         loop = asyncio.get_running_loop()
 
@@ -60,15 +59,15 @@ async def take_snapshot(client: Client, archive: Archive, on_progress: Progress 
                 yield piece
 
         # The hash is asked for at once, before a compaction passes the revision.
-        hashing = asyncio.create_task(ask_hash(client, first.endpoint, header.revision))
+        hashing = asyncio.create_task(_identify(client, first.endpoint, header.revision))
         feeding = asyncio.create_task(_feed(first, chunks, queue, on_progress))
         try:
             manifest = await in_thread(
                 lambda: archive.put_snapshot_data(
-                    header.cluster_id, header.revision, time_ms, pieces(), first.remaining_bytes
+                    header.cluster_id, snapshot, pieces(), first.remaining_bytes
                 )
             )
-            manifest = manifest._replace(hash=await hashing)
+            found, fingerprint = await hashing
         finally:
             hashing.cancel()
             feeding.cancel()
@@ -76,7 +75,8 @@ async def take_snapshot(client: Client, archive: Archive, on_progress: Progress 
                 queue.get_nowait()
             queue.put_nowait(BackupError("the snapshot was cancelled"))
             await asyncio.gather(hashing, feeding, return_exceptions=True)
-    return await in_thread(lambda: archive.put_manifest(header.revision, time_ms, manifest))
+    manifest = manifest._replace(hash=found, fingerprint=fingerprint)
+    return await in_thread(lambda: archive.put_manifest(snapshot, manifest))
 
 
 async def ask_hash(client: Client, endpoint: str | None, revision: int) -> Hash | None:
@@ -86,6 +86,14 @@ async def ask_hash(client: Client, endpoint: str | None, revision: int) -> Hash 
     except CompactedError:
         return None
     return Hash(revision, answer.compact_revision, answer.hash)
+
+
+async def _identify(client: Client, endpoint: str, revision: int) -> tuple[Hash | None, int]:
+    """Return the hash and the fingerprint of a revision.  A snapshot is worth having without the second."""
+    found, fingerprint = await ask_hash(client, endpoint, revision), 0
+    with suppress(BackupError, KvClientError):
+        fingerprint = await fingerprint_at(client, revision)
+    return found, fingerprint
 
 
 async def _feed(

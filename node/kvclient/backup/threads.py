@@ -1,18 +1,20 @@
-"""Runs calls to a store in threads."""
+"""Runs calls to a store in threads, and waits."""
 
 import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from typing import Final, TypeVar
 
-__all__ = ["in_thread", "map_ahead"]
+__all__ = ["in_thread", "map_ahead", "read_ahead", "wait_for_event"]
 
 T = TypeVar("T")
 R = TypeVar("R")
 
-_AHEAD: Final = 6
+_AHEAD_CALLS: Final = 32
+_AHEAD_BYTES: Final = 32 << 20
 
 
 async def in_thread(call: Callable[[], T]) -> T:
@@ -30,13 +32,32 @@ async def in_thread(call: Callable[[], T]) -> T:
     return await asyncio.wrap_future(future)
 
 
-def map_ahead(call: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-    """Like ``map``, with a few calls at once, because a bucket takes long to answer."""
-    running: deque[Future[R]] = deque()
-    with ThreadPoolExecutor(_AHEAD) as pool:
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> None:
+    """Wait until the event is set or the time is over."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+
+
+def map_ahead(call: Callable[[T], R], items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[R]:
+    """Like ``map``, with many calls at once, because a bucket takes long to answer.
+
+    ``size_of`` tells how many bytes of memory a call needs.
+    """
+    running: deque[tuple[Future[R], int]] = deque()
+    with ThreadPoolExecutor(_AHEAD_CALLS) as pool:
         for item in items:
-            running.append(pool.submit(call, item))
-            if len(running) == _AHEAD:
-                yield running.popleft().result()
+            running.append((pool.submit(call, item), size_of(item)))
+            while len(running) == _AHEAD_CALLS or sum(size for _, size in running) > _AHEAD_BYTES:
+                yield running.popleft()[0].result()
         while running:
-            yield running.popleft().result()
+            yield running.popleft()[0].result()
+
+
+def read_ahead(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the pieces, while another thread makes the next one."""
+    with ThreadPoolExecutor(1) as pool:
+        following = pool.submit(next, pieces, None)
+        while (piece := following.result()) is not None:
+            following = pool.submit(next, pieces, None)
+            yield piece

@@ -6,7 +6,6 @@ import logging
 import re
 import signal
 import sys
-import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -155,6 +154,8 @@ def run(
 
     if not (interval > 0 and hash_interval > 0):
         raise click.UsageError("--interval and --hash-interval must be more than 0")
+    if verify and not archive.can_read:
+        raise click.UsageError("--verify needs the secret key, and --encryption-key has only a public one")
     try:
         times = Schedule("0 0 * * *" if schedule is None else schedule, time_zone)
     except ValueError as error:
@@ -243,7 +244,11 @@ def verify_(archive: "Archive", scratch_dir: Path | None) -> None:
     "restore",
     params=[
         click.Option(["--data-dir"], type=click.Path(path_type=Path), help="Data directory to create."),
-        *(each for each in restore_snapshot.params[2:] if each.expose_value),
+        *(
+            each
+            for each in restore_snapshot.params[2:]
+            if each.expose_value and each.name != "skip_hash_check"
+        ),
     ],
 )
 @_with_archive
@@ -264,10 +269,11 @@ def restore(
 ) -> None:
     """Restore the latest state, a time or a revision from URL.  This needs no cluster.
 
-    For several members, write a snapshot file, and run `kvctl snapshot restore` with it for each member.
+    For several members, run this for each, with the same --revision and --initial-cluster.
     """
     from kvclient.backup.catalog import time_text
-    from kvclient.backup.restoring import restore_file
+    from kvclient.backup.restoring import restore_directory, restore_file
+    from kvclient.offline import SnapshotFileError
 
     if (snapshot_file is None) == (data_dir is None):
         raise click.UsageError("give either --data-dir or --snapshot-file")
@@ -275,22 +281,31 @@ def restore(
         snapshot_file and member["bump_revision"]
     ):
         raise click.UsageError("--bump-revision and --mark-compacted need each other, and --data-dir")
-    target = (snapshot_file or data_dir or Path()).absolute()
-    if snapshot_file and not target.parent.is_dir():
-        raise CommandFailedError(f"the directory {target.parent} does not exist")
-    # Not /tmp, which is often small or in memory.
-    scratch = scratch_dir or next(parent for parent in target.parents if parent.is_dir())
-    with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as directory:
-        file = snapshot_file or Path(directory, "snapshot")
+    if snapshot_file is not None:
+        if not snapshot_file.parent.is_dir():
+            raise CommandFailedError(f"the directory {snapshot_file.parent} does not exist")
         with progress("snapshot") as report:
-            revision, time_ms = restore_file(archive, point, file, scratch=scratch, on_progress=report)
-        text = f"Restored revision {revision} of {time_text(time_ms)}"
-        if data_dir is None:
-            _print(f"{text} to {file}", revision=revision, time=time_text(time_ms))
-        else:
-            click.get_current_context().invoke(restore_snapshot, file=file, data_dir=data_dir, **member)
-            if session().is_plain:
-                click.echo(text)
+            found = restore_file(archive, point, snapshot_file, scratch=scratch_dir, on_progress=report)
+        at = time_text(found.time_ms)
+        _print(
+            f"Restored revision {found.revision} of {at} to {snapshot_file}", revision=found.revision, time=at
+        )
+        return
+    assert data_dir is not None
+    member["is_marked_compacted"] = member.pop("mark_compacted")
+    member["wal_dir"] = Path(member["wal_dir"]) if member["wal_dir"] else None
+    try:
+        with progress("snapshot") as report:
+            found, made = restore_directory(
+                archive, point, data_dir, scratch=scratch_dir, on_progress=report, **member
+            )
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    except SnapshotFileError as error:
+        raise CommandFailedError(str(error)) from None
+    session().printer().snapshot_restored(made)
+    if session().is_plain:
+        click.echo(f"Restored revision {found.revision} of {time_text(found.time_ms)}")
 
 
 @backup.command("undelete")
@@ -344,8 +359,8 @@ def _print(text: str, **fields: object) -> None:
 def _parse_time(text: str) -> int:
     """Return milliseconds since 1970.  A time of day means the last time that the clock showed it."""
     try:
-        if re.match(r"\d\d:", text):
-            of_day = time.fromisoformat(text)
+        if re.match(r"\d\d?:", text):
+            of_day = time.fromisoformat(text if text[2] == ":" else f"0{text}")
             now = datetime.now(of_day.tzinfo)
             moment = datetime.combine(now.date(), of_day)
             moment -= timedelta(days=moment > now)

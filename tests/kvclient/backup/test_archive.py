@@ -4,9 +4,8 @@ import asyncio
 import random
 import subprocess
 import sys
-import time
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import Iterable
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -31,12 +30,11 @@ from kvnode.mvcc.hashing import RevisionHash
 from kvnode.mvcc.store import Store
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.snapshots import load
+from kvtest.archives import QUICK, archiving, caught_up, until
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, MemberProcess
 
 pytestmark = pytest.mark.slow
-
-QUICK = Settings(is_continuous=True, interval_s=0.05, hash_interval_s=0.2)
 
 
 class FailingFolder(Folder):
@@ -51,31 +49,6 @@ class FailingFolder(Folder):
         if self.is_down:
             raise StoreError("the answer was lost")
         return size
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(120):
-        while not condition():
-            await asyncio.sleep(0.02)
-
-
-@asynccontextmanager
-async def archiving(client: Client, archive: Archive, settings: Settings = QUICK) -> AsyncIterator[Archiver]:
-    archiver = Archiver(client, archive, settings)
-    task = asyncio.create_task(archiver.run())
-    try:
-        yield archiver
-    finally:
-        task.cancel()
-        with suppress(asyncio.CancelledError):
-            await task
-
-
-async def caught_up(archiver: Archiver) -> None:
-    """Wait until the store has a poll that began after this call."""
-    for _ in range(2):
-        now_ms = time.time() * 1000
-        await until(lambda now_ms=now_ms: archiver.status.complete_ms > now_ms and archiver.status.snapshot)
 
 
 async def random_write(client: Client, chance: random.Random, leases: list[int], users: list[str]) -> None:
@@ -272,6 +245,11 @@ async def test_a_gap_retention_and_a_recreated_cluster(tmp_path: Path) -> None:
                 await client.put("other")
             with pytest.raises(ForeignArchiveError, match="recreated"):
                 await Archiver(client, archive, QUICK).run()
+            for name in [each.name for each in archive.catalog().segments]:
+                archive.store.delete(name)
+            for work in (Archiver.run, Archiver.run_once):  # the snapshot alone tells it too
+                with pytest.raises(ForeignArchiveError, match="has revision 5, which in"):
+                    await work(Archiver(client, archive, Settings()))
 
 
 async def test_a_dead_store_fills_a_bounded_buffer_and_loses_nothing(tmp_path: Path) -> None:

@@ -1,22 +1,36 @@
 """What names, schedules and retention mean, without a store."""
 
+import random
+import tracemalloc
 from datetime import datetime
 
 import pytest
 from kvclient.backup.catalog import Catalog, Point
-from kvclient.backup.errors import ForeignArchiveError
+from kvclient.backup.errors import BackupError, ForeignArchiveError
 from kvclient.backup.retention import Retention, files_before
 from kvclient.backup.schedule import Schedule
 
 DAY_MS = 86_400_000
 FOLDER = f"v1-{7:016x}"
+
+
+def snapshot(revision: int, number: int, segment: int, time_ms: int) -> str:
+    return f"{FOLDER}/snapshots/{revision:019}-{number:012}-{segment:012}-{time_ms:013}-{'0' * 32}.json"
+
+
+def segment(number: int, after: int, last: int, time_ms: int) -> str:
+    return f"{FOLDER}/changes/{number:012}-{after}-{last}-{time_ms:013}-00000000-{'0' * 32}.zst"
+
+
+def pruned(names: list[str], retention: Retention, now_ms: int = 0) -> Catalog:
+    catalog = Catalog(names)
+    return Catalog(set(names) - set(files_before(catalog, retention.oldest_kept(catalog, now_ms))))
+
+
 #: A snapshot each day, and a segment each half day, with a revision each.
 NAMES = [
-    *(f"{FOLDER}/snapshots/{2 * day:019}-{day * DAY_MS:013}-{'0' * 32}.json" for day in range(1, 6)),
-    *(
-        f"{FOLDER}/changes/{last:012}-{last - 1}-{last}-{last * DAY_MS // 2:013}-00000000-{'0' * 32}.zst"
-        for last in range(3, 12)
-    ),
+    *(snapshot(2 * day, day, 2 * day, day * DAY_MS) for day in range(1, 6)),
+    *(segment(last, last - 1, last, last * DAY_MS // 2) for last in range(3, 12)),
 ]
 
 
@@ -35,13 +49,64 @@ NAMES = [
 def test_retention_keeps_what_each_kept_time_needs(
     retention: Retention, now_days: float, first_day: int
 ) -> None:
-    catalog = Catalog(NAMES)
-    deleted = files_before(catalog, retention.oldest_kept(catalog, int(now_days * DAY_MS)))
-    rest = Catalog(set(NAMES) - set(deleted))
+    rest = pruned(NAMES, retention, int(now_days * DAY_MS))
     assert rest.snapshots[0].time_ms == first_day * DAY_MS
     assert rest.segments[0].last == max(2 * first_day, 3)
+    assert not any(window.problem for window in rest.windows())
     for revision in range(2 * first_day, 12):
         assert rest.choose(Point(revision)).has(Point(time_ms=revision * DAY_MS // 2))
+
+
+def test_a_gap_after_the_oldest_snapshot_is_not_taken_for_a_missing_file() -> None:
+    names = [snapshot(1, 1, 0, 1), segment(1, 1, 3, 2), segment(2, 3, 4, 3), snapshot(5, 2, 1, 4)]
+    names += [segment(3, 9, 10, 5), snapshot(10, 3, 3, 6)]
+    _, older = pruned(names, Retention(count=2)).windows()
+    assert ("compacted" in older.problem, older.lacks_files) == (True, False)
+
+
+def test_a_wrong_date_changes_neither_the_order_nor_the_window_nor_retention() -> None:
+    wrong_ms = 9999 * DAY_MS
+    names = [snapshot(2, 1, 0, DAY_MS), segment(1, 2, 3, wrong_ms), snapshot(3, 2, 1, wrong_ms)]
+    names += [snapshot(3, 3, 1, 2 * DAY_MS), segment(2, 3, 3, 3 * DAY_MS)]
+    catalog = Catalog(names)
+    for point in (Point(), Point(time_ms=3 * DAY_MS)):
+        assert (catalog.choose(point).snapshot.number, len(catalog.choose(point).segments)) == (3, 1)
+    with pytest.raises(BackupError, match="outside"):
+        catalog.choose(Point(time_ms=4 * DAY_MS))
+    for retention in (Retention(count=1), Retention(days=1)):
+        assert [each.number for each in pruned(names, retention, 3 * DAY_MS).snapshots] == [3]
+    assert Schedule("0 3 * * *").wait_s(wrong_ms, 3 * DAY_MS) == 0
+
+
+def test_the_segments_of_two_archivers_make_one_window_also_after_retention() -> None:
+    seed = random.getrandbits(32)
+    print("seed", seed)
+    chance = random.Random(seed)
+    for _ in range(200):
+        names, ends, revision = [snapshot(1, 1, 0, 0)], [(0, 1), (0, 1)], 1
+        for time_ms in range(1, 40):
+            revision += chance.randrange(3)
+            if chance.random() < 0.1:
+                names.append(snapshot(revision, time_ms + 1, max(ends)[0], time_ms))
+            # One is faster, and then it dies.
+            writer = int(time_ms > 20 or chance.random() < 0.3)
+            number, after = ends[writer]
+            names.append(segment(number + 1, after, revision, time_ms))
+            ends[writer] = number + 1, revision
+        for window in pruned(names, Retention(count=2)).windows():
+            assert (window.last_revision, window.problem) == (revision, "")
+
+
+def test_a_day_of_segments_needs_little_memory() -> None:
+    tracemalloc.start()
+    try:
+        catalog = Catalog(segment(number, number, number + 1, number) for number in range(1, 21_601))
+        held, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert catalog.segments[-1].name == segment(21_600, 21_600, 21_601, 21_600)
+    assert held < 2e6
+    assert peak < 5e6
 
 
 def test_without_limits_nothing_is_deleted() -> None:

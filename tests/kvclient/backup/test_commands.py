@@ -20,6 +20,7 @@ from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
 from kvclient.keys import prefix
 from kvclient.stores import Key, open_store
+from kvnode.storage.data_dir import read_identity
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.commands import Finished, call_kvctl
 from kvtest.processes import ClusterProcesses
@@ -132,7 +133,7 @@ def test_a_proof_finds_data_that_differ_from_the_cluster(filled: Filled) -> None
     (snapshot,) = archive.catalog().snapshots
     manifest = archive.manifest(snapshot)
     archive.store.delete(snapshot.name)
-    archive.put_manifest(*snapshot[:2], manifest._replace(hash=manifest.hash._replace(value=5)))
+    archive.put_manifest(snapshot, manifest._replace(hash=manifest.hash._replace(value=5)))
     assert "but the cluster had 5" in filled.kvctl("verify").error_text
 
 
@@ -154,7 +155,7 @@ def test_a_damaged_snapshot_is_replaced_by_an_older_one(filled: Filled, tmp_path
     archive = filled.archive
     newest = archive.catalog().snapshots[-1]
     archive.store.delete(name := archive.manifest(newest).file)
-    done = filled.kvctl("restore", f"--snapshot-file={tmp_path}/file")
+    done = filled.kvctl("restore", f"--data-dir={tmp_path}/data")
     assert name in done.error_text
     # Another test may have written to the cluster after the last segment.
     assert done.code == 0 if newest.revision == 7 else "is revision 7 at" in done.error_text
@@ -166,6 +167,7 @@ def test_a_damaged_snapshot_is_replaced_by_an_older_one(filled: Filled, tmp_path
         ("--time=2001-01-01T00:00Z", "the nearest point that can be restored is revision 1 at"),
         ("--time=2201-01-01", "the nearest point that can be restored is revision 7 at"),
         ("--revision=8", "the nearest point that can be restored is revision 7 at"),
+        ("--time=25:00", "is not a time"),
         ("--time=noon", "is not a time"),
         ("--encryption-key={other}", "is encrypted with another key"),
         ("--bump-revision=5", "need each other"),
@@ -179,8 +181,28 @@ def test_a_refused_restore_leaves_nothing(filled: Filled, tmp_path: Path, flag: 
     assert set(tmp_path.iterdir()) == {filled.folder, other}
 
 
-def test_one_run_verifies_and_deletes_old_backups(filled: Filled) -> None:
+def test_members_that_restore_one_revision_get_one_cluster_id(filled: Filled, tmp_path: Path) -> None:
+    def cluster_id(name: str, revision: int) -> int:
+        flags = [f"--name={name}", f"--initial-advertise-peer-urls=http://{name}:1", f"--revision={revision}"]
+        data_dir = tmp_path / f"{name}{revision}"
+        done = filled.kvctl(
+            "restore", f"--data-dir={data_dir}", "--initial-cluster=a=http://a:1,b=http://b:1", *flags
+        )
+        assert done.code == 0, done.error_text
+        return read_identity(data_dir).cluster_id
+
+    assert cluster_id("a", 4) == cluster_id("b", 4) != cluster_id("a", 5)
+
+
+def test_mistakes_are_refused_before_any_work(filled: Filled, tmp_path: Path) -> None:
+    assert "is neither a folder" in call_kvctl([], "backup", "list", "s3:/backups").error_text
+    (public := tmp_path / "public").write_text(str(Key.load(filled.key).recipients[0]))
+    assert "needs the secret key" in filled.kvctl("run", "--verify", f"--encryption-key={public}").error_text
+
+
+def test_one_run_verifies_and_deletes_old_backups_even_damaged_ones(filled: Filled) -> None:
     before = filled.archive.catalog().snapshots
+    (filled.folder / filled.archive.manifest(before[0]).file).write_bytes(b"damaged")
     assert "Saved revision" in filled.kvctl("run", "--verify", "--keep=1").text
     (kept,) = filled.archive.catalog().snapshots
     assert kept not in before

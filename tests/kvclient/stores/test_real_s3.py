@@ -6,16 +6,19 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
+from kvclient.client import Client
 from kvclient.stores import DeniedError, Key, MissingError, StoreOptions, open_store, pack, unpack
+from kvtest.archives import back_up_and_restore
 from kvtest.buckets import use_dummy_credentials
 from kvtest.ports import free_port
-from kvtest.processes import wait_until
+from kvtest.processes import ClusterProcesses, wait_until
 from kvtest.programs import program
 
 pytestmark = pytest.mark.nightly
@@ -105,3 +108,15 @@ def test_a_wrong_secret_is_named(options: StoreOptions, monkeypatch: pytest.Monk
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     with pytest.raises(DeniedError, match="SignatureDoesNotMatch"):
         open_store("s3://plain", options).put("file", b"")
+
+
+async def test_it_holds_an_archive_behind_a_page_of_other_files(
+    options: StoreOptions, tmp_path: Path
+) -> None:
+    store = open_store("s3://plain/archive", options)
+    for number in range(1001):
+        store.put(f"other/{number}", b"")
+    with ClusterProcesses(tmp_path) as cluster:
+        async with Client(cluster.endpoints, timeout_s=60) as client:
+            await back_up_and_restore(client, store, tmp_path)
+    assert len(store.list("other")) == 1001

@@ -1,0 +1,19 @@
+"""What an archive does when the clock is set back."""
+
+from typing import Final
+
+__all__ = ["is_ahead", "steady"]
+
+#: Up to this much, the archive's time stands still until the clock has caught up.  After a larger step, the
+#: clock is taken to be right.  Otherwise one wrong date would spoil all times, and stop the schedule.
+_MAX_STEP_MS: Final = 600_000
+
+
+def is_ahead(time_ms: int, now_ms: int) -> bool:
+    """Return whether a recorded time is so far in the future that it must have been wrong."""
+    return time_ms > now_ms + _MAX_STEP_MS
+
+
+def steady(now_ms: int, former_ms: int) -> int:
+    """Return the time to record after ``former_ms``."""
+    return now_ms if is_ahead(former_ms, now_ms) else max(now_ms, former_ms)

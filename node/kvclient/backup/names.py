@@ -1,0 +1,101 @@
+"""The names of an archive's files, which say what each file holds."""
+
+import re
+import struct
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, overload
+
+__all__ = ["FORMAT_VERSION", "Segment", "Segments", "Snapshot", "folder_of", "parse_snapshot"]
+
+FORMAT_VERSION: Final = 1
+
+_SNAPSHOT: Final = re.compile(
+    r"[^/]+/snapshots/(\d{19})-(\d{12})-(\d{12})-(\d{13})(?:-[0-9a-f]{32}\.json|\.snapshot\.zst(?:\.age)?)",
+    re.A,
+)
+_SEGMENT: Final = re.compile(
+    r"[^/]+/changes/(\d{12})-([1-9]\d{0,18})-([1-9]\d{0,18})-(\d{13})-([0-9a-f]{8})-([0-9a-f]{32})\.zst(\.age)?",
+    re.A,
+)
+#: Number, after, last, time, fingerprint, digest, whether it is encrypted, size.  It sorts like a `Segment`.
+_PACKED: Final = struct.Struct(">QQQQI16s?Q")
+
+
+def folder_of(cluster_id: int) -> str:
+    return f"v{FORMAT_VERSION}-{cluster_id:016x}"
+
+
+class Snapshot(NamedTuple):
+    """A file of a snapshot.  Clocks can jump, so numbers and not times give the order of files."""
+
+    revision: int
+    number: int
+    #: The number of the last segment that was stored before the snapshot began.
+    segment: int
+    time_ms: int
+    name: str = ""
+
+    def stem(self, cluster_id: int) -> str:
+        """Return how the names of its two files begin."""
+        numbers = f"{self.revision:019}-{self.number:012}-{self.segment:012}-{self.time_ms:013}"
+        return f"{folder_of(cluster_id)}/snapshots/{numbers}"
+
+
+def parse_snapshot(name: str) -> Snapshot | None:
+    found = _SNAPSHOT.fullmatch(name)
+    return found and Snapshot(int(found[1]), int(found[2]), int(found[3]), int(found[4]), name)
+
+
+class Segment(NamedTuple):
+    """A file of changes, which leads from revision ``after`` to revision ``last``."""
+
+    number: int
+    after: int
+    last: int
+    time_ms: int
+    #: CRC-32 of the events of revision ``last``, or 0 if they are unknown.
+    fingerprint: int
+    name: str = ""
+    size_bytes: int = 0
+
+    def stem(self, cluster_id: int) -> str:
+        """Return its name up to the digest."""
+        numbers = f"{self.number:012}-{self.after}-{self.last}-{self.time_ms:013}-{self.fingerprint:08x}"
+        return f"{folder_of(cluster_id)}/changes/{numbers}"
+
+
+@dataclass(frozen=True, slots=True)
+class Segments(Sequence[Segment]):
+    """Segments in 61 bytes each, because a busy cluster has 21,600 a day.  Slices share the memory."""
+
+    cluster_id: int = 0
+    packed: bytes | memoryview = field(default=b"", repr=False)
+
+    @staticmethod
+    def pack(name: str, size_bytes: int) -> bytes | None:
+        """Return the bytes for a file, or None if it is not a segment."""
+        if not (found := _SEGMENT.fullmatch(name)):
+            return None
+        numbers = map(int, found.groups()[:4])
+        return _PACKED.pack(*numbers, int(found[5], 16), bytes.fromhex(found[6]), found[7], size_bytes)
+
+    def __len__(self) -> int:
+        return len(self.packed) // _PACKED.size
+
+    @overload
+    def __getitem__(self, index: int) -> Segment: ...
+    @overload
+    def __getitem__(self, index: slice) -> "Segments": ...
+    def __getitem__(self, index: int | slice) -> "Segment | Segments":
+        at = range(0, len(self.packed), _PACKED.size)[index]
+        if isinstance(at, range):
+            assert at.step == _PACKED.size
+            return Segments(self.cluster_id, memoryview(self.packed)[at.start : at.stop])
+        *numbers, digest, is_encrypted, size_bytes = _PACKED.unpack_from(self.packed, at)
+        name = f"{Segment(*numbers).stem(self.cluster_id)}-{digest.hex()}.zst{'.age' * is_encrypted}"
+        return Segment._make((*numbers, name, size_bytes))
+
+    def spans(self) -> Iterator[tuple[int, int, int, int]]:
+        """Yield ``number``, ``after``, ``last`` and ``time_ms``, which is much faster than making names."""
+        return (fields[:4] for fields in _PACKED.iter_unpack(self.packed))

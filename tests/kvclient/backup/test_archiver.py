@@ -1,0 +1,130 @@
+"""An archiver's jobs: snapshots on request, proofs, retention, a second archiver, a wrong clock, and S3."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from kvclient.backup.archive import Archive
+from kvclient.backup.archiver import Archiver, Settings
+from kvclient.backup.catalog import Point
+from kvclient.backup.errors import BackupError
+from kvclient.backup.proving import prove
+from kvclient.backup.restoring import restore_file
+from kvclient.backup.retention import Retention
+from kvclient.backup.schedule import Schedule
+from kvclient.client import Client
+from kvclient.stores import StoreOptions, open_store
+from kvtest.archives import QUICK, archiving, back_up_and_restore, caught_up, until
+from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
+from kvtest.e2e.s3 import running_s3
+from kvtest.processes import ClusterProcesses
+
+pytestmark = pytest.mark.slow
+
+NEVER = Schedule("0 0 29 2 *")
+
+
+@pytest.fixture(scope="module")
+def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    with ClusterProcesses(tmp_path_factory.mktemp("member")) as cluster:
+        yield cluster.endpoints
+
+
+@pytest.fixture
+async def client(endpoints: list[str]) -> AsyncIterator[Client]:
+    async with Client(endpoints, timeout_s=60) as client:
+        yield client
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> Archive:
+    return Archive(open_store(str(tmp_path / "archive")))
+
+
+async def test_a_requested_snapshot_begins_after_the_request(client: Client, archive: Archive) -> None:
+    async with archiving(client, archive, Settings(schedule=NEVER)) as archiver:
+        for _ in range(2):
+            revision = (await client.put("key")).header.revision
+            first, second = await asyncio.gather(archiver.snapshot_now(), archiver.snapshot_now())
+            assert first == second == archiver.status.catalog.snapshots[-1]
+            assert first.revision == revision
+        late = asyncio.create_task(archiver.snapshot_now())
+        await asyncio.sleep(0)
+    with pytest.raises(BackupError, match="has stopped"):
+        await late
+
+
+async def test_a_failed_proof_stops_retention_until_one_succeeds(client: Client, archive: Archive) -> None:
+    first = await Archiver(client, archive, Settings()).run_once()
+    archive.store.put(archive.manifest(first).file, b"damaged")
+    settings = Settings(schedule=NEVER, proves=True, proof_schedule=NEVER, retention=Retention(count=2))
+    async with archiving(client, archive, settings) as archiver:
+        status = archiver.status
+        await until(lambda: "damaged" in status.errors.get("proof", ""))
+        kept = [await archiver.snapshot_now() for _ in range(2)]
+        await until(lambda: status.catalog.snapshots == kept and not status.errors)
+        assert status.proven_ms
+
+
+async def test_a_refused_deletion_is_reported(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_dummy_credentials(monkeypatch)
+    with mock_bucket() as bucket:
+        bucket.is_locked = True
+        archive = Archive(open_store(f"s3://{BUCKET}", StoreOptions(endpoint=bucket.url)))
+        async with archiving(client, archive, Settings(retention=Retention(count=1))) as archiver:
+            for _ in range(2):
+                await archiver.snapshot_now()
+            await until(lambda: "locked" in archiver.status.errors.get("prune", ""))
+
+
+async def test_two_archivers_may_run_at_once(client: Client, archive: Archive, tmp_path: Path) -> None:
+    async with archiving(client, archive) as first:
+        await caught_up(first)
+        async with archiving(client, archive, replace(QUICK, interval_s=0.13)) as second:
+            for _ in range(3):
+                await client.put("key")
+                await caught_up(second)
+            await second.snapshot_now()
+        revision = (await client.put("key")).header.revision
+        await caught_up(first)
+    archive.prune(Retention(count=1), 0)
+    assert prove(archive).restored_revision == revision
+
+
+async def test_backups_go_on_after_the_clock_was_years_ahead(
+    client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real_ns = time.time_ns
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time_ns", lambda: real_ns() + 10**17)
+        async with archiving(client, archive) as archiver:
+            revision = (await client.put("key", "in the future")).header.revision
+            await archiver.snapshot_now()
+            await client.put("key", "still in the future")
+            await until(lambda: archiver.status.revision > revision)
+    async with archiving(client, archive) as archiver:
+        status = archiver.status
+        await until(
+            lambda: status.snapshot and max(status.snapshot.time_ms, status.stored_ms) < time.time() * 1000
+        )
+        revision = (await client.put("key", "wanted")).header.revision
+        await until(lambda: status.revision == revision)
+        point = Point(time_ms=status.stored_ms)
+        await asyncio.sleep(0.002)  # times have whole milliseconds
+        await client.put("key", "too late")
+        await caught_up(archiver)
+    assert restore_file(archive, point, tmp_path / "file").revision == revision
+
+
+@pytest.mark.nightly
+async def test_s3_holds_an_archive(client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_dummy_credentials(monkeypatch)
+    monkeypatch.setenv("MOTO_S3_DEFAULT_MAX_KEYS", "2")  # so that each listing has several pages
+    with running_s3("127.0.0.1", tmp_path / "log") as server:
+        server.create_bucket("backups")
+        await back_up_and_restore(
+            client, open_store("s3://backups/demo", StoreOptions(endpoint=server.url)), tmp_path
+        )

@@ -1,0 +1,60 @@
+"""Runs an archiver in a test."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from kvclient.backup.archive import Archive
+from kvclient.backup.archiver import Archiver, Settings
+from kvclient.backup.catalog import Point
+from kvclient.backup.proving import prove
+from kvclient.backup.restoring import restore_file
+from kvclient.backup.retention import Retention
+from kvclient.client import Client
+from kvclient.stores import Key, Store
+
+QUICK = Settings(is_continuous=True, interval_s=0.05, hash_interval_s=0.2)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(120):
+        while not condition():
+            await asyncio.sleep(0.02)
+
+
+@asynccontextmanager
+async def archiving(client: Client, archive: Archive, settings: Settings = QUICK) -> AsyncIterator[Archiver]:
+    archiver = Archiver(client, archive, settings)
+    task = asyncio.create_task(archiver.run())
+    try:
+        yield archiver
+    finally:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
+
+
+async def caught_up(archiver: Archiver) -> None:
+    """Wait until the store has a poll that began after this call."""
+    for _ in range(2):
+        now_ms = time.time() * 1000
+        await until(lambda now_ms=now_ms: archiver.status.complete_ms > now_ms and archiver.status.snapshot)
+
+
+async def back_up_and_restore(client: Client, store: Store, scratch: Path) -> None:
+    """Take an empty store through an archive's life: changes, a restart, restores, retention and a proof."""
+    archive, revisions = Archive(store, Key.generate()), []
+    for _ in range(2):
+        async with archiving(client, archive) as archiver:
+            await archiver.snapshot_now()
+            for _ in range(2):
+                revisions.append((await client.put("key", bytes(100_000))).header.revision)
+                await until(lambda archiver=archiver: archiver.status.revision == revisions[-1])
+            assert not archiver.status.errors
+    for revision in revisions:
+        assert restore_file(archive, Point(revision), scratch / "file").revision == revision
+    assert archive.prune(Retention(count=1), 0)
+    assert len(archive.catalog().snapshots) == 1
+    assert prove(archive, scratch=scratch).restored_revision == revisions[-1]
