@@ -37,7 +37,7 @@ __all__ = [
 ]
 
 BINARIES = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "bin"
-_START_DEADLINE_S = 90.0
+_START_DEADLINE_S = 240.0
 
 
 def binaries_present() -> bool:
