@@ -16,7 +16,7 @@ CHART_MS = 45_000
 
 
 def save(page: Page, name: str) -> None:
-    page.screenshot(path=FOLDER / f"{name}.png")
+    page.screenshot(path=FOLDER / f"{name}.png", scale="css" if name.endswith("narrow") else "device")
 
 
 def main() -> None:

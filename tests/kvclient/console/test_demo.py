@@ -1,0 +1,34 @@
+"""The program of `make ui`."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from kvtest.console import Console
+from kvtest.documents import ROOT
+
+
+@pytest.mark.nightly
+async def test_the_demo_has_traffic_and_leaves_nothing_behind(tmp_path: Path) -> None:
+    with subprocess.Popen(
+        [sys.executable, ROOT / "docs/tools/ui.py"],
+        env=os.environ | {"PYTHONPATH": str(ROOT / "tests/support"), "TMPDIR": str(tmp_path)},
+        stdout=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    ) as demo:
+        try:
+            console = Console(demo, demo.stdout.readline().strip())
+            await console.call(
+                "overview", until=lambda state: any(each.get("writes") for each in state["samples"])
+            )
+            os.killpg(demo.pid, signal.SIGINT)  # as Ctrl-C does
+            assert demo.wait(120) == 0
+            assert not list(tmp_path.iterdir())
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(demo.pid, signal.SIGKILL)
