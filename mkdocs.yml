@@ -53,6 +53,7 @@ nav:
       - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md
       - Network policies: docs/guides/network-policies.md
       - A chart for a cluster: docs/guides/chart-for-a-cluster.md
+      - The console: docs/guides/console.md
       - Monitor: docs/guides/monitor.md
       - Runbook for alerts: docs/guides/runbook.md
       - Solve problems: docs/guides/solve-problems.md

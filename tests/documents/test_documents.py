@@ -59,6 +59,9 @@ ON_KUBERNETES = (
 #: Blocks that are not run here, by their first line, and why. tests/kvoperator/test_crds.py checks their
 #: manifests with a real API server.
 NOT_RUN = {
+    "make ui     # three members with some traffic, and the console in your browser": (
+        "it runs until Ctrl-C; tests/kvclient/console/test_demo.py runs its program"
+    ),
     "make demo": "it would install another environment; .ci/run runs it",
     "make check     # lint, types and the fast tests": "it would run this test; .ci/run runs it",
     "docker build --target node -t kvcluster-node:0.2.0 .": "it needs Docker; `make e2e` builds both images",
@@ -142,7 +145,7 @@ def test_the_commands_of_a_document_work(
         for number, block in enumerate(commands):
             text = re.sub(r"127\.0\.0\.1:(\d+)", lambda found: f"127.0.0.1:{ports[found[1]]}", block.text)
             text = text.replace("/tmp/", f"{tmp_path}/")
-            if re.match(r"\.venv/bin/(kvnode|kvctl .*watch)", text):
+            if re.match(r"\.venv/bin/(kvnode|kvctl .*watch|kvctl ui)", text):
                 # This command keeps running, so the next ones run in another terminal.
                 terminals.enter_context(terminal(checkout, output, *bash, "-c", text))
             else:
@@ -154,9 +157,9 @@ def test_the_commands_of_a_document_work(
                 reader.stdin.flush()
                 wait_until(lambda done=done: done.exists() or reader.poll() is not None, what=f"{block} ends")
                 assert done.exists(), f"{block}: {output.read_text()}"
-            if "bin/kvnode" in text:
+            if "bin/kvnode" in text or "kvctl ui" in text:
                 # A reader would take longer to type the next command.
-                listening = re.findall(r"--listen-client-urls http://(\S+)", text) or [client[7:]]
+                listening = re.findall(r"--listen(?:-client-urls http://| )(\S+)", text) or [client[7:]]
                 wait_until(lambda listening=listening: all(map(accepts, listening)), what=f"{block} listens")
 
 
