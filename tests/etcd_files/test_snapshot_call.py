@@ -92,7 +92,9 @@ async def test_writes_and_compactions_during_a_snapshot_do_not_reach_it(
     assert hash_of(tmp_path / "file", scratch=tmp_path).hash == before.hash
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    "release", [*(pytest.param(old, marks=pytest.mark.nightly) for old in RELEASES[:-1]), RELEASES[-1]]
+)
 def test_released_tools_save_from_a_new_member_and_restore_it(
     member: MemberProcess, release: str, start: Callable[..., MemberProcess], tmp_path: Path
 ) -> None:

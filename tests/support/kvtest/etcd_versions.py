@@ -37,7 +37,7 @@ class Etcd(NamedTuple):
         _run(self.tool, "snapshot", "restore", file, *restore_flags(member), *flags)
 
 
-VERSIONS = [pytest.param(Etcd(), id="3.6"), pytest.param(Etcd("etcd37"), id="3.7")]
+VERSIONS = [pytest.param(Etcd(), id="3.6"), pytest.param(Etcd("etcd37"), id="3.7", marks=pytest.mark.nightly)]
 for folder in map(Path, filter(None, os.environ.get("KVTEST_OTHER_ETCDS", "").split(":"))):
     tool = folder / "etcdutl" if (folder / "etcdutl").exists() else folder / "etcdctl"
     other = Etcd(str(folder.absolute() / "etcd"), str(tool.absolute()))
