@@ -72,7 +72,10 @@ NOT_RUN = {
     **dict.fromkeys(ON_KUBERNETES, "it needs Kubernetes with the operator"),
 }
 #: Documents whose commands need other servers, and the tests that run them.
-RUN_ELSEWHERE = {"docs/guides/from-etcd-and-back.md": "tests/etcd_files/test_instructions.py"}
+RUN_ELSEWHERE = {
+    "docs/guides/move-from-a-running-etcd.md": "tests/kvclient/follow/test_guide.py",
+    "docs/guides/from-etcd-and-back.md": "tests/etcd_files/test_instructions.py",
+}
 COMMANDS = blocks("sh", "python")
 
 
