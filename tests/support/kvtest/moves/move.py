@@ -99,8 +99,11 @@ class _Killer:
 
     async def go_on(self) -> None:
         while not self.is_ending:
-            await asyncio.sleep(self._stage.chance.uniform(0.5, 4))
-            await self._kill()
+            # The second kill may hit the recovery from the first.
+            for _ in range(2):
+                await asyncio.sleep(self._stage.chance.uniform(0.5, 4))
+                await self._kill()
+            await caught_up(self._stage.source, self._stage.target)
 
     async def switch(self) -> FollowState:
         """Ask for switches until one succeeds, and kill something in the middle of each."""
