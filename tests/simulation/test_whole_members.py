@@ -60,6 +60,15 @@ def test_the_cluster_makes_progress_after_broken_snapshots_and_backups() -> None
     pytest.fail(f"these never happened: {missing}")
 
 
+def test_a_cluster_follows_its_source_and_takes_over() -> None:
+    missing = {"passed on", "refill", "follower killed", "compared with the source", "switched"}
+    for seed in range(30):
+        missing -= run(seed, PLANS["following"]).keys()
+        if not missing:
+            return
+    pytest.fail(f"these never happened: {missing}")
+
+
 def fingerprint() -> str:
     """Return the end of a run that has most kinds of acts. Any difference before it changes the times."""
     plan = replace(PLANS["broken-streams"], seconds=6.0, conf_changes=1.0, requests=20.0, jumps=0.5)

@@ -532,6 +532,39 @@ MUTANTS = (
         "pass",
         "changing-users",
     ),
+    # Following.
+    Mutant(
+        "read-behind-source",
+        "answers a linearizable read without asking its source",
+        "kvnode.server.follow.passing:Passing.linearizable",
+        "not (following.is_on and following.state.passes_on)",
+        "following",
+        "following",
+    ),
+    Mutant(
+        "promoted-after-refusal",
+        "takes over although the switch was refused",
+        "kvnode.apply.following:Following._followers_step",
+        "not is_asked or request.revision != self._store.current_revision",
+        "False",
+        "following",
+    ),
+    Mutant(
+        "refill-keeps-deleted",
+        "keeps the keys whose deletions its source has compacted",
+        "kvnode.apply.copying:Copying.refill",
+        "store.delete(key)",
+        "pass",
+        "following",
+    ),
+    Mutant(
+        "renewed-at-stopped-source",
+        "trusts a renewal at its source after the switch",
+        "kvnode.server.follow.passing:Passing._ask_about_leases",
+        "await self._consensus.confirm_linearizable()",
+        "pass",
+        "following",
+    ),
 )
 
 
