@@ -20,6 +20,7 @@ from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
 from kvtest.following import caught_up, contents, eventually, following
+from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
 
 Start = Callable[..., ClusterProcesses]
@@ -185,6 +186,7 @@ async def test_the_next_follower_undoes_or_finishes_a_switch(
         await source.put("late", "1")
 
 
+@pytest.mark.nightly
 async def test_a_standby_says_that_its_source_is_gone_and_takes_over(start: Start, connect: Connect) -> None:
     old, new = start(), start()
     source, target = connect(old), connect(new)
@@ -215,3 +217,18 @@ async def test_following_goes_on_if_a_member_of_the_source_falls_silent(
         old[0].pause()
         await eventually(lambda: target.put("key", "1"), "a write passes")
         assert await contents(target) == await contents(connect(old[1]))
+
+
+async def test_the_status_says_why_the_first_follower_cannot_begin(start: Start, connect: Connect) -> None:
+    target = connect(new := start())
+
+    async def tells() -> bool:
+        return "the follower can't go on" in (await control.status(target)).problem
+
+    async with Client(f"http://127.0.0.1:{free_port()}", timeout_s=0.1) as source:
+        running = asyncio.create_task(Follower(source, connect(new)).run())
+        try:
+            await eventually(tells, "the status has the problem")
+        finally:
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
