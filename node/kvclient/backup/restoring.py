@@ -96,7 +96,7 @@ def replayed(
     on_progress: Progress = None,
 ) -> T:
     """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it."""
-    catalog = catalog or archive.catalog()
+    may_list, catalog = catalog is None, catalog or archive.catalog()
     damaged: dict[str, str] = {}
     while True:
         try:
@@ -106,7 +106,11 @@ def replayed(
         try:
             result = _replay(archive, window, point, use, scratch, on_progress)
         except DamagedFileError as error:
-            damaged[error.name] = str(error)
+            # Retention may have replaced the snapshot meanwhile.
+            if may_list and window.snapshot not in (listed := archive.catalog()).snapshots:
+                catalog = listed
+            else:
+                damaged[error.name] = str(error)
         except SnapshotError as error:
             damaged[window.snapshot.name] = str(error)
         else:

@@ -94,6 +94,19 @@ async def test_two_archivers_may_run_at_once(client: Client, archive: Archive, t
     assert prove(archive).restored_revision == revision
 
 
+async def test_a_restore_goes_on_if_retention_deletes_its_snapshot(
+    client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archiver = Archiver(client, archive, Settings(retention=Retention(count=1)))
+    await archiver.run_once()
+    listings = [archive.catalog()]
+    revision = (await client.put("key")).header.revision
+    await archiver.run_once()
+    listings.append(archive.catalog())
+    monkeypatch.setattr(archive, "catalog", iter(listings).__next__)
+    assert restore_file(archive, Point(), tmp_path / "file").revision == revision
+
+
 async def test_backups_go_on_after_the_clock_was_years_ahead(
     client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
