@@ -41,6 +41,8 @@ _ADVICE: Final = {
         ("BackupFailing", "BackupLagging", "BackupOverdue", "BackupPodFailed", "ProofFailed"),
         "For details: kubectl logs {name}-archiver-0 -n {namespace}",
     ),
+    "FollowInterrupted": "If the source is gone for good: kubectl kv promote {name} --force -n {namespace}",
+    "FollowerFailed": "For details: kubectl logs {name}-follower-0 -n {namespace}",
     **dict.fromkeys(
         ("CertificateExpiring", "CertificateExpired", "CertificateInvalid", "KeyMismatch"), _RENEW
     ),

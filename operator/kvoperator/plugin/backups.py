@@ -3,6 +3,7 @@
 from typing import Final
 
 import click
+from click.shell_completion import CompletionItem
 from kvclient.cli.app import LazyGroup
 from kvclient.cli.backup import backup as of_kvctl
 from kvclient.cli.session import CommandFailedError
@@ -120,6 +121,11 @@ class _Backup(LazyGroup):
         if args[0] in self.commands:
             return args[0], self.commands[args[0]], args[1:]
         return "now", self.commands["now"], args
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        if incomplete.startswith("-"):
+            return self.commands["now"].shell_complete(ctx, incomplete)
+        return [*super().shell_complete(ctx, incomplete), *now.params[0].shell_complete(ctx, incomplete)]
 
 
 backup = _Backup(

@@ -6,6 +6,7 @@ import click
 from kvclient.cli.session import CommandFailedError
 
 from kvoperator.model import names
+from kvoperator.model.follow import FOLLOW_CONDITION, FollowReason, Phase, Promotion
 from kvoperator.model.upgrade import ANNOTATION_RETRY, UpgradePhase
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
 from kvoperator.plugin.kubectl import at
@@ -16,6 +17,7 @@ from kvoperator.plugin.waiting import YES, Patience, confirm, require_operator, 
 __all__ = ["hibernate", "new_token", "promote", "restart", "retry_upgrade", "wake"]
 
 _FAILED = (UpgradePhase.REFUSED, UpgradePhase.ROLLED_BACK)
+_RETRY_BY_HAND = "remove spec.follow.promote and set it again"
 
 
 def new_token() -> str:
@@ -109,44 +111,52 @@ def retry_upgrade(name: str | None, patience: Patience) -> None:
 def promote(name: str | None, force: bool, yes: bool, patience: Patience) -> None:
     """Make a standby stop following its source, and accept writes. This can't be undone.
 
-    Without --force, the standby first gets the source's last writes, so the source must answer.
+    Without --force, the standby stops the source's writes and copies the last ones, so the source
+    must answer.
     """
     cluster = plugin_session().choose(name)
     follow = cluster.status("follow") or {}
-    if follow.get("phase") == "Promoted":
+    if follow.get("phase") == Phase.PROMOTED:
         click.echo(f"{cluster} is already promoted.")
         return
     if not cluster.spec.get("follow"):
         raise CommandFailedError(f"{cluster} is not a standby: it has no spec.follow")
     require_operator(cluster)
-    asked = at(cluster.spec, "follow", "promote")
-    if asked not in ("Force", "Force" if force else "Switch"):
+    asked, wanted = at(cluster.spec, "follow", "promote"), Promotion.FORCE if force else Promotion.SWITCH
+    if asked not in (Promotion.FORCE, wanted) or _refusal(cluster):
         confirm(cluster, _consequence(cluster, force=force), yes=yes)
-        cluster.patch({"spec": {"follow": {"promote": "Force" if force else "Switch"}}})
+        if asked == wanted:  # the operator tries once for each change of the spec
+            cluster.patch({"spec": {"follow": {"promote": None}}})
+        cluster.patch({"spec": {"follow": {"promote": wanted}}})
 
     def is_done(now: Cluster) -> bool:
-        phase = now.status("follow", "phase") if now.is_observed else None
-        # The follower may report later than the operator, so a stop from before the request doesn't count.
-        if phase == "Stopped" and follow.get("phase") != "Stopped":
-            raise CommandFailedError(f"the standby has stopped: {now.status('follow', 'message')}")
-        return phase == "Promoted"
+        if refusal := _refusal(now):
+            raise CommandFailedError(refusal.replace(_RETRY_BY_HAND, "repeat this command"))
+        return bool(now.status("follow", "phase") == Phase.PROMOTED)
 
     hint = "" if force else "\nIf the source is gone, add --force."
     if done := patience.for_cluster(cluster, is_done, hint):
         click.echo(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
 
 
+def _refusal(cluster: Cluster) -> str:
+    """Why the switch that the present spec asks for was refused; empty if it wasn't."""
+    found = cluster.condition(FOLLOW_CONDITION)
+    is_current = found.get("observedGeneration") == cluster.live["metadata"]["generation"]
+    return str(found["message"]) if is_current and found["reason"] == FollowReason.SWITCH_REFUSED else ""
+
+
 def _consequence(cluster: Cluster, *, force: bool) -> str:
-    follow, source = cluster.status("follow") or {}, ", ".join(at(cluster.spec, "follow", "endpoints") or ())
-    if not force:
-        if follow.get("phase") == "Stopped":
-            raise CommandFailedError(
-                f"the standby has stopped: {follow.get('message')}. To promote it as it is, add --force"
-            )
-        return f"this takes over from {source or 'its source'} for good. Clients must then write here."
-    state = "It is still being filled, so keys are missing. " if follow.get("phase") == "Filling" else ""
-    return (
-        f"this stops following {source or 'its source'} for good. {state}Writes after revision "
-        f"{follow.get('revision', 'unknown')} are lost; the source was last seen at revision "
-        f"{follow.get('sourceRevision', 'unknown')}. Make sure that the source accepts no more writes."
-    )
+    follow, source = cluster.status("follow") or {}, ", ".join(cluster.spec["follow"]["endpoints"])
+    state = follow.get("message", "the operator has not seen it yet")
+    if follow.get("phase") == Phase.FILLING or "revision" not in follow:
+        raise CommandFailedError(f"{cluster} doesn't have all of its source's data yet: {state}")
+    if force:
+        return (
+            f"this stops following {source} for good. Writes after revision {follow['revision']} are lost; "
+            f"the source was last seen at revision {follow.get('sourceRevision', 'unknown')}. "
+            "Make sure that the source accepts no more writes."
+        )
+    if follow.get("phase") == Phase.STOPPED:
+        raise CommandFailedError(f"the standby has stopped: {state}. To promote it as it is, add --force")
+    return f"this takes over from {source} for good. The source then refuses all writes."

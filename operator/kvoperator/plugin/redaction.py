@@ -6,13 +6,19 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvoperator.model import names
+from kvoperator.model.backup import ARCHIVER_CONTAINER
+from kvoperator.model.follow import FOLLOWER_CONTAINER
 from kvoperator.plugin.kubectl import Json
 
 __all__ = ["OWN_CONTAINERS", "REMOVED", "Redactor"]
 
 REMOVED: Final = "(removed)"
 
-OWN_CONTAINERS: Final = frozenset({names.CONTAINER, names.DETACH_CONTAINER, "restore"})
+OWN_CONTAINERS: Final = frozenset(
+    {names.CONTAINER, names.DETACH_CONTAINER, ARCHIVER_CONTAINER, FOLLOWER_CONTAINER}
+    | {"restore", "snapshot", "operator"}
+)
+"""Other containers are the user's, so their commands and logs may have anything."""
 _FREE_TEXT: Final = frozenset({"httpHeaders", "exec", "volumeAttributes", "options"})
 """Fields of probes, hooks and volumes in which people put credentials."""
 _MIN_SECRET_LENGTH: Final = 6

@@ -1,10 +1,10 @@
 """The commands that change a cluster ask first, wait for the operator, and report the result."""
 
 import sys
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
+from time import monotonic, sleep
 from typing import Any, Final
 
 import click
@@ -75,7 +75,7 @@ class Patience:
         if not self.waits:
             click.echo(f"Requested. {afterwards}")
             return False
-        deadline_s, pause_s, shown = time.monotonic() + self.timeout_s, _FIRST_PAUSE_S, ""
+        deadline_s, pause_s, shown = monotonic() + self.timeout_s, _FIRST_PAUSE_S, ""
         try:
             while True:
                 try:
@@ -88,11 +88,11 @@ class Patience:
                     return True
                 if state != shown:
                     note(f"  {(shown := state)}")
-                if time.monotonic() >= deadline_s:
+                if monotonic() >= deadline_s:
                     raise CommandFailedError(
                         f"not done after {self.timeout_s:g} s, but the request stands. {afterwards}"
                     )
-                time.sleep(pause_s)
+                sleep(pause_s)
                 pause_s = min(1.5 * pause_s, _LONGEST_PAUSE_S)
         except KeyboardInterrupt:
             note(f"\nStopped waiting, but the request stands. {afterwards}")
