@@ -30,6 +30,13 @@ __all__ = [
     "wait",
 ]
 
+_COMMANDS: Final = {
+    names.ANNOTATION_DETACH_FROM: "detach",
+    names.ANNOTATION_RECOVER_FROM: "recover",
+    names.ANNOTATION_REPLACE_MEMBER: "replace",
+}
+"""The commands of `kubectl kv` that set these annotations."""
+
 REQUEUE_ACTED_S: Final = 0.02
 """Delay after an action, to take the next step at once. The cache already has the operator's own changes."""
 REQUEUE_WAITING_S: Final = 1.0
@@ -110,8 +117,11 @@ class Context:
         """For messages: a request to the operator that names a member. None gives a placeholder."""
         member = "<pod>" if ordinal is None else self.pod_name(ordinal)
         observed = self.observed
-        request = f"{annotation}={member}"
-        return f"kubectl annotate kvcluster {observed.name} {request} -n {observed.namespace} --overwrite"
+        return (
+            f"kubectl kv {_COMMANDS[annotation]} {member} -n {observed.namespace}. Without the plugin: "
+            f"kubectl annotate kvcluster {observed.name} {annotation}={member} -n {observed.namespace} "
+            "--overwrite"
+        )
 
     def wait_for_deletion(self, claim: ObservedClaim) -> str:
         """For messages. Any pod can hold up the deletion, such as one that makes backups."""

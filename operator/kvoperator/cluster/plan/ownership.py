@@ -173,7 +173,8 @@ def _foreign_volumes(observed: Observed, foreign: Sequence[ObservedClaim]) -> st
     )
     return (
         f"an earlier cluster of this name has left {what}. {warning if may_be_copied else ''}"
-        f"To continue with that cluster: kubectl annotate kvcluster {observed.name} "
+        f"To continue with that cluster: kubectl kv adopt {observed.name} -n {observed.namespace}. "
+        f"Without the plugin: kubectl annotate kvcluster {observed.name} "
         f"{names.ANNOTATION_ADOPT_VOLUMES}={former} -n {observed.namespace}. "
         f"To begin without data: kubectl delete pvc {claims} -n {observed.namespace}"
     )

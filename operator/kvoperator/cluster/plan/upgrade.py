@@ -248,7 +248,8 @@ def _describe(context: Context, upgrade: Upgrade) -> tuple[Reason, str]:
     observed = context.observed
     attempt = int(upgrade.attempt) + 1 if upgrade.attempt.isdecimal() else 1
     advice = (
-        f"Correct spec.version, or try again: kubectl annotate kvcluster {observed.name} "
+        f"Correct spec.version, or try again: kubectl kv retry-upgrade {observed.name} "
+        f"-n {observed.namespace}. Without the plugin: kubectl annotate kvcluster {observed.name} "
         f"{ANNOTATION_RETRY}={attempt} -n {observed.namespace} --overwrite"
     )
     if upgrade.phase is UpgradePhase.REFUSED:
