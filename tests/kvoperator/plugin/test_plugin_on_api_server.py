@@ -1,0 +1,261 @@
+"""`kubectl kv` with the real kubectl and API server. The tests answer in the operator's place."""
+
+import base64
+import io
+import json
+import os
+import select
+import socket
+import tarfile
+import uuid
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import yaml
+from kvoperator.plugin import waiting
+from kvoperator.plugin.app import run
+from kvoperator.plugin.kubectl import Json
+from kvtest.operator.apiserver import BINARIES, ApiServer
+from kvtest.plugin import Plugin
+
+pytestmark = pytest.mark.slow
+
+MERGE = "application/merge-patch+json"
+ADVICE = (
+    "Applied log entries: demo-0 7. Then: kubectl annotate kvcluster demo kvcluster.dev/recover-from=demo-0"
+)
+
+
+@dataclass
+class Namespace:
+    server: ApiServer
+    name: str
+    capsys: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch
+
+    def path(self, plural: str) -> str:
+        group = "/apis/kvcluster.dev/v1beta1" if plural.startswith("kv") else "/api/v1"
+        return f"{group}/namespaces/{self.name}/{plural}"
+
+    def request(self, method: str, path: str, body: Json | None = None) -> Json:
+        kind = MERGE if method == "PATCH" else "application/json"
+        code, answer = self.server.request(method, self.path(path), body, kind)
+        assert code < 300, answer
+        return answer
+
+    def create(self, kind: str, name: str, **fields: object) -> Json:
+        version = "kvcluster.dev/v1beta1" if kind.startswith("KV") else "v1"
+        manifest = {"apiVersion": version, "kind": kind, "metadata": {"name": name}, **fields}
+        return self.request("POST", f"{kind.lower()}s", manifest)
+
+    def cluster(self, name: str = "demo", **spec: object) -> None:
+        self.create("KVCluster", name, spec=spec)
+        self.report(name)
+
+    def report(self, name: str = "demo", *, serves: bool = True, message: str = "", **status: object) -> None:
+        common = {"status": str(serves), "reason": "AllGood" if serves else "QuorumLost", "message": message}
+        common["lastTransitionTime"] = "2026-01-01T00:00:00Z"
+        status = {
+            "observedGeneration": self.live(name)["metadata"]["generation"],
+            "conditions": [{"type": kind, **common} for kind in ("Ready", "Available")],
+            "members": members("a", "b", "c", cluster=name),
+        } | status
+        self.request("PATCH", f"kvclusters/{name}/status", {"status": status})
+
+    def live(self, name: str = "demo") -> Json:
+        return self.request("GET", f"kvclusters/{name}")
+
+    def take_request(self) -> Json:
+        """Remove the annotations, as the operator does, and return them."""
+        found = self.live()["metadata"].get("annotations", {})
+        self.request("PATCH", "kvclusters/demo", {"metadata": {"annotations": None}})
+        return found
+
+    def kv(self, line: str, *steps: Callable[[], object], typed: str | None = None) -> tuple[int, str]:
+        """Run the plugin. Each time that it pauses, the operator takes a step."""
+        stdin = io.StringIO(typed)
+        stdin.isatty = lambda: typed is not None
+        left = list(steps)
+        with self.monkeypatch.context() as patched:
+            patched.setattr("sys.stdin", stdin)
+            patched.setattr(waiting, "sleep", lambda _: left.pop(0)())
+            code = run([*line.split(), "-n", self.name])
+        printed = self.capsys.readouterr()
+        assert not left, f"it has ended too early: {printed}"
+        return code, printed.err + printed.out
+
+    def succeeds(self, line: str, *steps: Callable[[], object], typed: str | None = None) -> str:
+        code, text = self.kv(line, *steps, typed=typed)
+        assert code == 0, text
+        return text
+
+    def fails(self, line: str, *steps: Callable[[], object], typed: str | None = None) -> str:
+        code, text = self.kv(line, *steps, typed=typed)
+        assert code != 0, text
+        return text
+
+
+def members(*ids: str, cluster: str = "demo") -> list[Json]:
+    return [
+        {"name": f"{cluster}-{n}", "id": one, "role": "Voter", "health": "Healthy"}
+        for n, one in enumerate(ids)
+    ]
+
+
+@pytest.fixture
+def apps(
+    api_server: ApiServer, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Namespace]:
+    if not (BINARIES / "kubectl").exists():
+        pytest.skip("no kubectl in $KUBE_DIR/bin")
+    monkeypatch.setenv("PATH", f"{BINARIES}{os.pathsep}{os.environ['PATH']}")
+    monkeypatch.setenv("KUBECONFIG", str(api_server.kubeconfig()))
+    monkeypatch.setenv("KUBECACHEDIR", str(api_server.directory / "cache"))
+    monkeypatch.setenv("GRPC_VERBOSITY", "NONE")
+    name = f"plugin-{uuid.uuid4().hex[:8]}"
+    assert api_server.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})[0] == 201
+    yield Namespace(api_server, name, capsys, monkeypatch)
+    # Other tests start an operator on this API server.
+    for plural in ("kvclusters", "kvsnapshots", "kvusers"):
+        api_server.request("DELETE", f"/apis/kvcluster.dev/v1beta1/namespaces/{name}/{plural}")
+
+
+def test_a_cluster_is_never_guessed(apps: Namespace) -> None:
+    assert "has no KVCluster" in apps.fails("get a")
+    apps.cluster("one")
+    apps.cluster("two")
+    assert "has several KVClusters: one, two" in apps.fails("hibernate --yes")
+    assert "has no KVCluster three. It has one, two" in apps.fails("status three")
+
+
+def test_credentials_go_only_to_members(apps: Namespace) -> None:
+    apps.cluster()
+    with socket.create_server(("127.0.0.1", 0)) as stranger:
+        address = f"127.0.0.1:{stranger.getsockname()[1]}"
+        assert f"{address} is not a member" in apps.fails(f"get a --endpoints {address}")
+        apps.monkeypatch.setenv("ETCDCTL_ENDPOINTS", address)
+        assert f"no member of {apps.name}/demo runs" in apps.fails("get a")
+        assert not select.select([stranger], [], [], 0)[0]
+
+
+def test_nothing_is_lost_without_the_clusters_name(apps: Namespace) -> None:
+    apps.cluster()
+    before = apps.live()
+    assert "add --yes" in apps.fails("hibernate")
+    assert "nothing was changed" in apps.fails("replace demo-1", typed="y\n")
+    assert "has no member demo-7" in apps.fails("replace demo-7 --yes")
+    assert "has a quorum" in apps.fails("recover demo-0 --yes")
+    assert "is not a copy" in apps.fails("detach demo-0 --yes")
+    assert "is not a standby" in apps.fails("promote --yes")
+    assert apps.live() == before
+    apps.succeeds("hibernate --no-wait", typed="demo\n")
+    assert apps.live()["spec"]["hibernated"] is True
+
+
+def test_no_request_is_left_waiting_in_a_paused_cluster(apps: Namespace) -> None:
+    apps.cluster(paused=True)
+    assert "unset spec.paused" in apps.fails("replace demo-1 --yes")
+    assert apps.take_request() == {}
+
+
+def test_replace_waits_until_the_new_member_votes(apps: Namespace) -> None:
+    apps.cluster()
+
+    def begin() -> None:
+        assert apps.take_request() == {"kvcluster.dev/replace-member": "demo-1"}
+        apps.report(members=[*members("a"), {"name": "demo-1", "id": "d", "role": "Learner"}])
+
+    text = apps.succeeds("replace demo-1 --yes", begin, lambda: apps.report(members=members("a", "d", "c")))
+    assert "The new member d votes" in text
+
+
+def test_recover_takes_the_advised_member_and_reports_a_refusal(apps: Namespace) -> None:
+    apps.cluster()
+    apps.report(serves=False, message=ADVICE)
+
+    def refuse() -> None:
+        assert apps.take_request() == {"kvcluster.dev/recover-from": "demo-0"}
+        about = {"kind": "KVCluster", "namespace": apps.name, "uid": apps.live()["metadata"]["uid"]}
+        message = "kvcluster.dev/recover-from=demo-0 is refused: a quorum answers"
+        apps.create("Event", "refused", involvedObject=about, reason="RequestRefused", message=message)
+
+    text = apps.fails("recover --yes", refuse)
+    assert "deletes the volumes of demo-1, demo-2" in text
+    assert "Error: the request for demo-0 is refused: a quorum answers" in text
+
+
+def test_a_refused_switch_fails_and_can_be_tried_again(apps: Namespace) -> None:
+    apps.cluster(follow={"endpoints": ["http://source.invalid:2379"]})
+    assert "doesn't have all of its source's data" in apps.fails("promote --force --yes")
+    apps.report(follow={"phase": "Following", "revision": 7})
+
+    def refuse() -> None:
+        refused = {
+            "type": "Following",
+            "status": "False",
+            "reason": "SwitchRefused",
+            "message": "hashes differ",
+        }
+        refused["observedGeneration"] = apps.live()["metadata"]["generation"]
+        apps.report(conditions=[{**refused, "lastTransitionTime": "2026-01-01T00:00:00Z"}])
+
+    assert "Error: hashes differ" in apps.fails("promote --yes", refuse)
+    assert "at revision 7" in apps.succeeds(
+        "promote --yes", lambda: apps.report(follow={"phase": "Promoted"})
+    )
+    assert apps.live()["spec"]["follow"]["promote"] == "Switch"
+
+
+def test_a_timeout_says_how_to_withdraw_the_request(apps: Namespace) -> None:
+    apps.cluster()
+    text = apps.fails("replace demo-1 --yes --timeout 1ns")
+    assert "the request stands" in text
+    assert "kubectl annotate kvcluster demo kvcluster.dev/replace-member- " in text
+
+
+def test_a_backup_becomes_a_cluster_with_the_old_settings_and_password(apps: Namespace) -> None:
+    apps.cluster(replicas=5, auth={"managed": True})
+    password = {"password": base64.b64encode(b"old").decode()}
+    apps.create("Secret", "demo-root-applied", data=password)
+    assert "Say where to store the backup" in apps.fails("backup")
+
+    def finish() -> None:
+        apps.request("PATCH", "kvsnapshots/monday/status", {"status": {"phase": "Succeeded"}})
+
+    apps.succeeds("backup demo --to s3://bucket/a/b --credentials-secret keys --name monday", finish)
+    target = apps.request("GET", "kvsnapshots/monday")["spec"]["target"]["s3"]
+    assert {"bucket": "bucket", "prefix": "a/b", "credentialsSecretName": "keys"}.items() <= target.items()
+    assert "A restore overwrites nothing" in apps.fails("restore demo")
+    apps.succeeds("restore second --bump-revision 1000", lambda: apps.report("second"))
+    spec = apps.live("second")["spec"]
+    assert spec["replicas"] == 5
+    assert spec["bootstrap"]["restore"] == {"snapshotRef": {"name": "monday"}, "bumpRevision": 1000}
+    assert apps.request("GET", "secrets/second-root")["data"] == password
+
+
+def test_a_report_is_private_and_overwrites_nothing(apps: Namespace, tmp_path: Path) -> None:
+    apps.cluster()
+    permissions = [{"prefix": "/hidden/", "access": "Read"}]
+    apps.create("KVUser", "shop", spec={"clusterRef": {"name": "demo"}, "permissions": permissions})
+    file = tmp_path / "report.tar.gz"
+    apps.succeeds(f"report -f {file} --operator-namespace {apps.name}")
+    assert "File exists" in apps.fails(f"report -f {file}")
+    assert file.stat().st_mode & 0o077 == 0
+    with tarfile.open(file) as bundle:
+        files = {one.name.partition("/")[2]: bundle.extractfile(one).read() for one in bundle}
+    assert yaml.safe_load(files["objects/kvusers.yaml"])["metadata"]["name"] == "shop"
+    assert json.loads(files["status.json"])["serves"]
+    assert not any(b"hidden" in text for text in files.values())
+
+
+def test_kubectl_finds_the_plugin_and_its_completer(apps: Namespace, tmp_path: Path) -> None:
+    apps.cluster()
+    apps.report(serves=False, message="demo-1 and demo-2 don't run")
+    kv = Plugin(tmp_path, apps.server.kubeconfig())
+    status = kv.run("status", "-n", apps.name)
+    assert (status.code, status.error_text) == (1, "")
+    assert "! QuorumLost: demo-1 and demo-2 don't run" in status.text
+    offered = kv.shell(f"kubectl __complete kv replace -n {apps.name} dem").text
+    assert offered.split() == ["demo-0", "demo-1", "demo-2", ":4"]

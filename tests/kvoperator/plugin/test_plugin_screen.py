@@ -1,0 +1,149 @@
+"""The screen of `kubectl kv status` and its problems. The statuses come from the simulated operator."""
+
+import shlex
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from kvoperator.clients.kube import CLUSTERS
+from kvoperator.model.status import to_timestamp
+from kvoperator.plugin.advice import Problem, problems_of
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.kubectl import Json, Kubectl
+from kvoperator.plugin.screen import WIDTH, lines_of
+from kvtest.documents import blocks
+from kvtest.operator.mistakes import lose_node, settled, the_cluster, turns
+
+NOW_S = 1_800_000_000
+DAY_S = 86400
+
+
+def facts(name: str = "demo", node: str = "node", **changes: object) -> Json:
+    member = {"health": "Healthy", "revision": 48211, "sizeBytes": 215 << 20, "quotaBytes": 2 << 30}
+    ends = {
+        "expires": to_timestamp(NOW_S + 61 * DAY_S),
+        "authorityExpires": to_timestamp(NOW_S + 3620 * DAY_S),
+    }
+    return {
+        "name": name,
+        "namespace": "apps",
+        "status": "AllGood",
+        "serves": True,
+        "clusterID": "8f3c61d2a07be594",
+        "version": "0.2.0",
+        "tls": True,
+        "authentication": True,
+        "operation": None,
+        "members": [
+            {**member, "name": f"{name}-{n}", "role": role, "restarts": 0, "node": f"{node}-{n + 1}"}
+            for n, role in enumerate(("Voter", "Leader", "Voter"))
+        ],
+        "certificates": [{"use": use, "secret": f"{name}-{use}-tls", **ends} for use in ("server", "peer")],
+        "backup": {
+            "lastSuccessTime": to_timestamp(NOW_S - 8 * 3600),
+            "nextTime": to_timestamp(NOW_S + 16 * 3600),
+            "lastProofTime": to_timestamp(NOW_S - 8 * 3600),
+            "lagSeconds": 2,
+            "earliestTime": to_timestamp(NOW_S - 7 * DAY_S),
+            "latestTime": to_timestamp(NOW_S - 2),
+        },
+        "lastSnapshot": None,
+        "follow": None,
+        "problems": [],
+        "notShown": {},
+    } | changes
+
+
+def screen(shown: Json) -> str:
+    return "\n".join(lines_of(shown, NOW_S)) + "\n"
+
+
+def with_problems(problems: list[Problem]) -> str:
+    return screen(facts(problems=[one._asdict() for one in problems]))
+
+
+def problems(live: Json, users: tuple[Json, ...] = (), snapshots: tuple[Json, ...] = ()) -> list[Problem]:
+    return problems_of(Cluster(Kubectl(), live), list(users), list(snapshots))
+
+
+def test_the_guide_shows_the_real_screen() -> None:
+    (shown,) = (one.text for one in blocks("text") if one.document == "docs/guides/kubectl-kv.md")
+    assert screen(facts()) == shown
+
+
+@settings(max_examples=50, deadline=None)
+@given(st.integers(1, 52), st.integers(1, 253), st.text("ab .:-", max_size=400))
+def test_no_line_is_wider_than_the_screen(name: int, node: int, message: str) -> None:
+    follow = {"phase": "Stopped", "revision": 5, "sourceRevision": 9, "lagSeconds": 1.5, "message": message}
+    found = [Problem("Reason", message, "Try this: kubectl kv report " + "n" * name)._asdict()]
+    shown = facts("n" * name, "x" * node, follow=follow, problems=found, notShown={"pods": message})
+    assert max(map(len, lines_of(shown, NOW_S))) <= WIDTH
+
+
+def test_long_names_keep_the_end_that_tells_them_apart() -> None:
+    text = screen(facts("a-cluster-with-a-very-long-name", "ip-10-0-0-1.eu-central-1.compute.internal"))
+    assert [line.split()[0][-2:] for line in text.splitlines()[4:7]] == ["-0", "-1", "-2"]
+
+
+def test_a_wrapped_command_can_be_pasted() -> None:
+    command = f"kubectl delete pvc {' '.join(f'data-a-long-name-{n}' for n in range(7))} -n apps"
+    text = with_problems([Problem("ForeignVolume", f"To begin without data: {command}. Or wait")])
+    pasted = text[text.index("kubectl delete") : text.index("Or wait")]
+    assert "\\\n" in pasted
+    assert shlex.split(pasted.replace("\\\n", "")) == command.split()
+
+
+@pytest.mark.parametrize(
+    ("changes", "line"),
+    [
+        ({"backup": None}, "Backups    none; set spec.backup"),
+        ({"backup": {}}, "Backups    none yet"),
+        (
+            {"follow": {"phase": "Following", "revision": 5, "sourceRevision": 9}},
+            "Following, revision 5 of 9",
+        ),
+        ({"notShown": {"pods": "no permission", "users": "no permission"}}, "pods, users: no permission"),
+    ],
+)
+def test_missing_parts_are_named(changes: Json, line: str) -> None:
+    assert line in screen(facts(**changes))
+
+
+async def test_each_problem_is_shown_once_with_the_plugins_command() -> None:
+    world = await settled()
+    assert problems(the_cluster(world)) == []
+    lose_node(world, "demo-1")
+    await turns(world, 3)
+    found = problems(the_cluster(world))
+    assert [one.reason for one in found] == ["NodeLost"]
+    assert with_problems(found).endswith("\n    kubectl kv replace demo-1 -n apps\n")
+    lose_node(world, "demo-2")
+    await turns(world, 9, seconds=10)
+    text = with_problems(problems(the_cluster(world)))
+    assert text.count("\n    kubectl kv recover demo-0 -n apps\n") == 1
+    assert "annotate" not in text
+
+
+async def test_hibernation_is_no_problem() -> None:
+    world = await settled(1)
+    live = the_cluster(world)
+    world.kube.update(CLUSTERS, live, lambda one: one["spec"].update(hibernated=True))
+    await turns(world, 10)
+    assert world.condition("Hibernated")["status"] == "True"
+    assert problems(the_cluster(world)) == []
+
+
+def test_a_cluster_without_an_operator_says_so() -> None:
+    (found,) = problems({"metadata": {"name": "demo", "namespace": "apps", "generation": 1}})
+    assert "check that the operator runs" in found.advice
+
+
+async def test_users_and_the_last_snapshot_are_looked_at() -> None:
+    ready = {"type": "Ready", "status": "False", "reason": "SecretTaken", "message": "not ours"}
+    user = {"metadata": {"name": "shop"}, "status": {"conditions": [ready]}}
+    failed = {"metadata": {"name": "monday"}, "status": {"phase": "Failed", "message": "no bucket"}}
+    succeeded = {"metadata": {"name": "tuesday"}, "status": {"phase": "Succeeded"}}
+    live = the_cluster(await settled(1))
+    messages = [one.message for one in problems(live, (user,), (succeeded, failed))]
+    assert messages == ["KVUser shop: not ours", "KVSnapshot monday: no bucket"]
+    assert problems(live, (), (failed, succeeded)) == []
