@@ -67,7 +67,7 @@ nightly: $(VENV)/.installed ## run every test at full size and the long hunts, a
 	tests/kube/kube build
 	tests/kube/kube build cert-manager
 	KVTEST_THOROUGH=1 $(MAKE) --jobs 1 --keep-going MARKS= \
-	  test patched mutants sim requests fuzz failpoints administrator chaos e2e fire fresh
+	  test patched mutants sim requests fuzz failpoints administrator chaos moves e2e fire fresh
 
 patched: compiled ## run the core's tests on the compiled modules, even those that patch
 	KVTEST_FORM=compiled $(PYTEST) -m 'not nightly' $(wildcard $(patsubst %,tests/%/test_*.py,lease mvcc raft transport))
@@ -138,6 +138,11 @@ MEMBERS ?= 3
 chaos: compiled $(VENV)/.tools ## inject faults into real members; MINUTES=10, MEMBERS=5, SEED=1, FORMER=checkout to upgrade from; needs root and Go
 	@tests/need $@ go iptables ip tc unshare
 	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.chaos --minutes $(MINUTES) --members $(MEMBERS) $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
+
+moves: compiled ## move from etcd under the load of `make chaos`, and let a standby take over; MINUTES=10 each, ONLY=smooth, kills or standby; needs Go
+	@tests/need $@ go
+	tests/kube/kube build etcd
+	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.moves --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY))
 
 e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that this starts (needs root, Go), or on the one in KUBECONFIG
 	tests/e2e/run -m '$(MARKS)'
