@@ -47,6 +47,7 @@ nav:
       - Scheduled backups: docs/guides/scheduled-backups.md
       - Continuous backups: docs/guides/continuous-backups.md
       - From etcd and back: docs/guides/from-etcd-and-back.md
+      - Move from a running etcd: docs/guides/move-from-a-running-etcd.md
       - Follow and take over: docs/guides/follow-and-take-over.md
       - TLS: docs/guides/tls-and-users.md
       - Users: docs/guides/users.md
