@@ -43,6 +43,7 @@ nav:
   - Guides:
       - Write an application: docs/guides/applications.md
       - Install and upgrade: docs/guides/install-and-upgrade.md
+      - kubectl kv: docs/guides/kubectl-kv.md
       - Back up and restore: docs/guides/back-up-and-restore.md
       - Scheduled backups: docs/guides/scheduled-backups.md
       - Continuous backups: docs/guides/continuous-backups.md

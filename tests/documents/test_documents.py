@@ -22,8 +22,8 @@ from kvtest.processes import wait_until
 ON_KUBERNETES = (
     # back-up-and-restore.md
     "kubectl wait kvsnapshot/demo-monday --for=condition=Ready --timeout=10m",
-    "kubectl get kvcluster demo -o jsonpath='{.status.conditions[?(@.type==\"Available\")].message}'",
-    "kubectl annotate kvcluster demo kvcluster.dev/detach-from=demo-0 -n staging",
+    "kubectl kv status demo",
+    "kubectl kv detach demo-0 -n staging",
     # install-and-upgrade.md
     "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml",
     "helm upgrade kvcluster charts/kvcluster -n kvcluster-system -f kvcluster-values.yaml",
