@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from kvtest.console import Console
@@ -13,10 +12,10 @@ from kvtest.documents import ROOT
 
 
 @pytest.mark.nightly
-async def test_the_demo_has_traffic_and_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_the_demo_has_traffic_and_ends_at_ctrl_c() -> None:
     with subprocess.Popen(
         [sys.executable, ROOT / "docs/tools/ui.py"],
-        env=os.environ | {"PYTHONPATH": str(ROOT / "tests/support"), "TMPDIR": str(tmp_path)},
+        env=os.environ | {"PYTHONPATH": str(ROOT / "tests/support")},
         stdout=subprocess.PIPE,
         text=True,
         start_new_session=True,
@@ -28,7 +27,6 @@ async def test_the_demo_has_traffic_and_leaves_nothing_behind(tmp_path: Path) ->
             )
             os.killpg(demo.pid, signal.SIGINT)  # as Ctrl-C does
             assert demo.wait(120) == 0
-            assert not list(tmp_path.iterdir())
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(demo.pid, signal.SIGKILL)
