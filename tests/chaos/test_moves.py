@@ -24,7 +24,9 @@ def settings(tmp_path: Path) -> Settings:
 async def test_a_move_under_load_loses_nothing(settings: Settings, kills: bool) -> None:
     if (etcd := program("etcd")) is None:
         pytest.skip("no etcd: `tests/kube/kube build` makes one")
-    async with staged(settings, etcd, "--max-pause=90s", has_porcupine=False) as stage:
+    async with staged(
+        settings, etcd, "--max-pause=90s", "--command-timeout=60s", has_porcupine=False
+    ) as stage:
         await move(stage, kills=kills)
     assert not stage.outcome.violations
 

@@ -174,7 +174,9 @@ async def test_users_are_copied_and_writes_wait_for_the_switch(
 async def test_a_revision_that_deletes_many_keys_shows_whole(
     start: Start, connect: Connect, count: int
 ) -> None:
-    old, new = start("etcd", max_txn_ops="1000"), start()
+    # etcd gives a request 5 s and two election timeouts.
+    patience = {"election_timeout": "10000"} if count > 5000 else {}
+    old, new = start("etcd", max_txn_ops="1000", **patience), start()
     source, target = connect(old), connect(new)
 
     async def write() -> None:

@@ -256,7 +256,7 @@ async def _replay(member: MemberProcess, first: int, last: int) -> dict[int, lis
         asyncio.timeout(_SETTLE_S),
     ):
         await _collect(watcher, last, received)
-    return received
+    return {revision: changes for revision, changes in received.items() if revision <= last}
 
 
 async def _collect(watcher: Watcher, last: int, received: dict[int, list[Change]]) -> None:
