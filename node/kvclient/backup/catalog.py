@@ -149,7 +149,7 @@ class Catalog:
                     lost = f"{window.last_revision + 1} to {after}"
                     window.problem = f"revisions {lost} were compacted before they could be archived"
                 elif damaged and (name := self.segments[stop].name) in damaged:
-                    window.problem, window.lacks_files = f"{name} is damaged", True
+                    window.problem, window.lacks_files = f"{name} can't be used", True
                 if window.problem:
                     break
                 if later is not None and stop == later[0]:

@@ -9,7 +9,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime, time, timedelta
+from datetime import UTC, datetime, time, timedelta
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -366,7 +366,7 @@ def _parse_time(text: str) -> int:
             moment -= timedelta(days=moment > now)
         else:
             moment = datetime.fromisoformat(text)
-        return round(moment.timestamp() * 1000)
+        return round(moment.astimezone(UTC).timestamp() * 1000)
     except (ValueError, OverflowError):
         raise click.UsageError(f"--time: {text!r} is not a time like 14:02 or 2026-12-24T14:02:00Z") from None
 

@@ -168,6 +168,7 @@ def test_a_damaged_snapshot_is_replaced_by_an_older_one(filled: Filled, tmp_path
         ("--time=2201-01-01", "the nearest point that can be restored is revision 7 at"),
         ("--revision=8", "the nearest point that can be restored is revision 7 at"),
         ("--time=25:00", "is not a time"),
+        ("--time=9999-12-31T23:00-12:00", "is not a time"),
         ("--time=noon", "is not a time"),
         ("--encryption-key={other}", "is encrypted with another key"),
         ("--bump-revision=5", "need each other"),
