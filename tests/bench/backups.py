@@ -19,6 +19,7 @@ from kvclient.client import Client
 from kvclient.errors import KvClientError
 from kvnode.pb import rpc_pb2 as pb
 from load import closed_loop, connect
+from overload import leader_of
 from servers import PROGRAMS, SERVERS, Cluster, running_cluster
 
 __all__: list[str] = []
@@ -32,14 +33,14 @@ async def put(cluster: Cluster, count: int, value_bytes: int) -> None:
         value = random.randbytes(value_bytes // 2).ljust(value_bytes)
         return pb.PutRequest(key=b"%d/%d" % (value_bytes, number), value=value).SerializeToString()
 
-    async with asyncio.timeout(60), Client(cluster.endpoints) as client:
+    async with asyncio.timeout(300), Client(cluster.endpoints) as client:
         while True:
             try:
                 await client.get("ready")
                 break
             except KvClientError:
                 await asyncio.sleep(0.1)
-    connections = await connect(cluster.endpoints[0], 4)
+    connections = await connect(cluster.endpoints[await leader_of(cluster)], 4)
     await closed_loop(connections, "/etcdserverpb.KV/Put", request, clients=32, total=count, timeout_s=3600)
 
 
@@ -81,15 +82,17 @@ def time_ours(directory: Path, count: int) -> None:
     measure("kvctl backup verify", *KVCTL, "backup", "verify", archive, f"--scratch-dir={directory}")
 
 
-def cpu_per_put_us(directory: Path, count: int, *, is_archived: bool) -> float:
-    with running_cluster(SERVERS["ours"], 1, directory) as cluster:
+def cpu_per_put_us(directory: Path, count: int, members: int, *, is_archived: bool) -> tuple[float, float]:
+    """Return the CPU time of the leader, and of all members."""
+    with running_cluster(SERVERS["ours"], members, directory) as cluster:
         asyncio.run(put(cluster, 1000, 100))
         command = [*KVCTL, *cluster.client_flags, "backup", "run", str(directory / "archive"), "--continuous"]
         archiver = subprocess.Popen(command, stderr=subprocess.DEVNULL) if is_archived else None
         try:
             while archiver and archiver.poll() is None and not any(directory.glob("archive/*/changes/*.zst")):
                 time.sleep(0.1)
-            before_s = cluster.cpu_s()
+            leader = asyncio.run(leader_of(cluster))
+            leader_s, all_s = cluster.cpu_s(leader), cluster.all_cpu_s()
             asyncio.run(put(cluster, count, 256))
             while (
                 archiver and archiver.poll() is None and not any(directory.rglob(f"*-{count + 1001}-*.zst"))
@@ -97,7 +100,10 @@ def cpu_per_put_us(directory: Path, count: int, *, is_archived: bool) -> float:
                 time.sleep(0.1)
             if archiver and archiver.poll() is not None:
                 sys.exit("the archiver has exited")
-            return (cluster.cpu_s() - before_s) / count * 1e6
+            if asyncio.run(leader_of(cluster)) != leader:
+                sys.exit("the leader has changed; measure again")
+            leader_s, all_s = cluster.cpu_s(leader) - leader_s, cluster.all_cpu_s() - all_s
+            return leader_s / count * 1e6, all_s / count * 1e6
         finally:
             if archiver:
                 archiver.kill()
@@ -108,6 +114,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=int, default=3000, help="needs 3 times the disk; 0 skips")
     parser.add_argument("--puts", type=int, default=200_000, help="for measuring the leader's CPU; 0 skips")
+    parser.add_argument("--members", type=int, default=3, help="for measuring the leader's CPU")
     parser.add_argument("--directory", default="/var/tmp")
     options = parser.parse_args()
     for step in (time_etcd, time_ours) if options.megabytes else ():
@@ -115,9 +122,11 @@ def main() -> None:
             step(Path(name), options.megabytes * 1_000_000 // VALUE_BYTES)
     if options.puts:
         with tempfile.TemporaryDirectory(dir=options.directory) as name:
-            alone = cpu_per_put_us(Path(name, "alone"), options.puts, is_archived=False)
-            archived = cpu_per_put_us(Path(name, "archived"), options.puts, is_archived=True)
-        print(f"CPU per put: {alone:.0f} µs, while archived {archived:.0f} µs ({archived / alone - 1:+.0%})")
+            alone = cpu_per_put_us(Path(name, "alone"), options.puts, options.members, is_archived=False)
+            archived = cpu_per_put_us(Path(name, "archived"), options.puts, options.members, is_archived=True)
+        for who, before, after in zip(("the leader", "all members"), alone, archived, strict=True):
+            change = f"{after / before - 1:+.0%}"
+            print(f"CPU per put of {who}: {before:.0f} µs, while archived {after:.0f} µs ({change})")
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ from kvclient.backup.history import check_history, check_revision
 from kvclient.backup.reader import ChangeReader, current, now_ms
 from kvclient.backup.segments import SegmentWriter
 from kvclient.backup.snapshots import ask_hash, take_snapshot
+from kvclient.backup.sparing import spare_leader
 from kvclient.backup.status import FAILURES, Settings, Status
 from kvclient.backup.threads import in_thread, wait_for_event
 from kvclient.backup.upkeep import Upkeep
@@ -64,7 +65,8 @@ class Archiver:
 
     async def snapshot_now(self) -> Snapshot:
         """Have `run` take a snapshot that begins after this call.  Raises BackupError if `run` ends first."""
-        self._asking.append(future := asyncio.get_running_loop().create_future())
+        future: asyncio.Future[Snapshot] = asyncio.get_running_loop().create_future()
+        self._asking.append(future)
         self._needs_snapshot.set()
         return await future
 
@@ -106,7 +108,7 @@ class Archiver:
         catalog = await in_thread(lambda: self._archive.catalog(header.cluster_id))
         await check_history(self._client, self._archive, catalog)
         newest = next(catalog.windows(), None)
-        status.catalog, status.snapshot = catalog, newest and newest.snapshot
+        status.catalog, status.snapshot = catalog, newest.snapshot if newest else None
         if newest is None or (self._settings.is_continuous and newest.problem):
             self._needs_snapshot.set()
         if not self._archive.has_key and any(each.name.endswith(".age") for each in catalog.snapshot_data):
@@ -159,6 +161,7 @@ class Archiver:
     async def _snapshot(self, on_progress: Progress = None) -> Snapshot:
         self._needs_snapshot.clear()
         self._waiting, self._asking = [*self._waiting, *self._asking], []
+        await spare_leader(self._client)
         snapshot = self.status.snapshot = await take_snapshot(self._client, self._archive, on_progress)
         logger.info("saved a snapshot of revision %d in %s", snapshot.revision, self._archive.store)
         return snapshot
@@ -167,6 +170,7 @@ class Archiver:
 
     async def _follow(self, cluster_id: int, writer: SegmentWriter) -> None:
         while True:
+            await spare_leader(self._client)
             # While the cluster could not be reached, it may have gone back to older data.
             await check_revision(self._client, self._archive, writer.open.last, writer.open.fingerprint)
             reader = ChangeReader(

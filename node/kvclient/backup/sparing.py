@@ -1,0 +1,32 @@
+"""Moves a backup's load from the leader, which limits a cluster's speed, to a follower."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+
+__all__ = ["spare_leader"]
+
+#: A member that hangs delays the backup by this much.
+_TIMEOUT_S: Final = 2.0
+
+
+async def spare_leader(client: Client, timeout_s: float = _TIMEOUT_S) -> None:
+    """Have the client's next calls go to a voting follower, if one answers."""
+
+    async def is_follower(endpoint: str) -> bool:
+        with suppress(KvClientError):
+            status = await client.maintenance.status(endpoint, timeout_s=timeout_s)
+            return status.leader not in (0, status.header.member_id) and not status.isLearner
+        return False
+
+    if len(endpoints := client.endpoints) == 1:
+        return
+    answers = await asyncio.gather(*map(is_follower, endpoints))
+    if any(answers):
+        # Twice, because the client goes round from the last endpoint to the first.
+        for endpoint, is_good in 2 * list(zip(endpoints, answers, strict=True)):
+            if not is_good:
+                client._connections.avoid(endpoint)
