@@ -4,14 +4,17 @@ JavaScript has neither byte strings nor 64-bit numbers.  So a key travels as tex
 byte, and an ID as hexadecimal text.
 """
 
-from collections.abc import AsyncGenerator
-from typing import Any, TypeAlias
+import time
+from collections.abc import AsyncGenerator, Callable
+from typing import Any, Final, TypeAlias
 
-__all__ = ["Answers", "Json", "RefusedError", "from_wire", "hex_id", "to_wire"]
+__all__ = ["Answers", "Json", "RefusedError", "from_wire", "hex_id", "pace", "to_wire"]
 
 Json: TypeAlias = dict[str, Any]
 #: A call may answer many times.  The page stops it when it has seen enough.
 Answers: TypeAlias = AsyncGenerator[Json, None]
+# The page draws itself again after each answer.
+_REPORT_EVERY_S: Final = 0.2
 
 
 class RefusedError(Exception):
@@ -29,3 +32,17 @@ def from_wire(key: str) -> bytes:
 def hex_id(number: int) -> str:
     """Return the ID of a member or lease as kvctl accepts it; nothing for 0, which means none."""
     return f"{number:x}" if number else ""
+
+
+def pace() -> Callable[[], bool]:
+    """Return a function that tells whether the next report is due."""
+    due_s = 0.0
+
+    def is_due() -> bool:
+        nonlocal due_s
+        if time.monotonic() < due_s:
+            return False
+        due_s = time.monotonic() + _REPORT_EVERY_S
+        return True
+
+    return is_due

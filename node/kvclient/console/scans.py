@@ -4,12 +4,10 @@ Both hold one page and a bounded result at a time, and report their progress.
 """
 
 import heapq
-import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from kvclient.console.messages import Answers, Json, from_wire, to_wire
+from kvclient.console.messages import Answers, Json, from_wire, pace, to_wire
 from kvclient.console.store import Store
 from kvclient.console.tree import child_of, children
 from kvclient.console.values import is_secret
@@ -19,21 +17,6 @@ __all__ = ["search", "usage"]
 _MAX_MATCHES: Final = 200
 _LARGEST_ENTRIES: Final = 30
 _LARGEST_KEYS: Final = 10
-_REPORT_EVERY_S: Final = 0.2
-
-
-def _pace() -> Callable[[], bool]:
-    """Return a function that tells whether the next report is due."""
-    due_s = 0.0
-
-    def is_due() -> bool:
-        nonlocal due_s
-        if time.monotonic() < due_s:
-            return False
-        due_s = time.monotonic() + _REPORT_EVERY_S
-        return True
-
-    return is_due
 
 
 async def search(
@@ -46,7 +29,7 @@ async def search(
         return wanted in data.decode(errors="replace").casefold()
 
     found: list[str] = []
-    scanned, total, is_due = 0, await store.count(key, start), _pace()
+    scanned, total, is_due = 0, await store.count(key, start), pace()
     async for page in store.pages(key, start, keys_only=not in_values):
         for record in page:
             # A match in a masked value would give away its content.
@@ -100,7 +83,7 @@ async def usage(store: Store, key: bytes) -> Answers:
     keys: list[_Entry] = []
     # Keys come in order, so only one entry is incomplete at a time.
     current: _Entry | None = None
-    scanned, size, total, is_due = 0, 0, await store.count(key), _pace()
+    scanned, size, total, is_due = 0, 0, await store.count(key), pace()
 
     def report() -> Json:
         largest = heapq.nlargest(_LARGEST_ENTRIES, [*entries, current] if current else [])

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvnode.pb import kv_pb2
 
-from kvclient.console.messages import Answers, Json, from_wire, to_wire
+from kvclient.console.messages import Answers, Json, from_wire, pace, to_wire
 from kvclient.console.store import Cursor, Store
 from kvclient.keys import prefix_end
 from kvclient.watch import Watcher
@@ -47,16 +47,25 @@ async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100)
     """Answer with the entries as they are found, then with where the next page starts, then with counts."""
     room, following = min(max(limit, 1), _MAX_ROWS), None
     uncounted: list[str] = []
+    found: list[Json] = []
+    is_due = pace()
     async for rows in children(store, key, start):
-        yield {"rows": rows[:room]}
+        found += rows[:room]
+        if is_due():
+            yield {"rows": found}
+            found = []
         uncounted += [row["key"] for row in rows[:room] if row["count"] is None]
         if len(rows) > room:
             following = rows[room]["key"]
             break
         room -= len(rows)
-    yield {"next": following}
+    yield {"rows": found, "next": following}
+    counts: list[tuple[str, int]] = []
     for name in uncounted:
-        yield {"counted": name, "count": await store.count(from_wire(name))}
+        counts.append((name, await store.count(from_wire(name))))
+        if is_due() or name == uncounted[-1]:
+            yield {"counts": counts}
+            counts = []
     if not key:
         yield {"total": await store.count(key)}
 

@@ -53,7 +53,7 @@ async def listed(store: Store, folder: bytes, limit: int = 100) -> list[tuple[by
         async for answer in tree.folder(store, folder, from_wire(start), limit):
             rows += answer.get("rows", [])
             start = answer.get("next", start)
-            counts[answer.get("counted")] = answer.get("count")
+            counts.update(answer.get("counts", []))
     return [(from_wire(row["key"]), row["is_folder"], row["count"] or counts[row["key"]]) for row in rows]
 
 

@@ -9,8 +9,8 @@ const PAGE_ROWS = 100;
 const MAX_ROWS = 1000;
 const REFRESH_MS = 300;
 
-function withAnswer(before = { rows: [], counts: new Map() }, { rows = [], counted, count, ...rest }) {
-  if (counted !== undefined) before.counts.set(counted, count);
+function withAnswer(before = { rows: [], counts: new Map() }, { rows = [], counts = [], ...rest }) {
+  for (const [key, count] of counts) before.counts.set(key, count);
   return { ...before, ...rest, rows: [...before.rows, ...rows] };
 }
 
