@@ -63,9 +63,9 @@ def s3(bucket: JsonObject) -> Iterator[Any]:
 
 
 @pytest.fixture
-def doomed(release: Release, workload: Kubernetes, bucket: JsonObject) -> Iterator[Kubernetes]:
-    """A second namespace that the operator watches."""
-    other = Kubernetes(namespace=f"{workload.namespace}-doomed")
+def doomed(release: Release, workload: Kubernetes, bucket: JsonObject, replicas: int) -> Iterator[Kubernetes]:
+    """A second namespace that the operator watches. Each case has its own, and so its own folder."""
+    other = Kubernetes(namespace=f"{workload.namespace}-doomed-{replicas}")
     other.kubectl("delete", "namespace", other.namespace, "--ignore-not-found")
     other.kubectl("create", "namespace", other.namespace)
     server = S3Server(url=bucket["endpoint"], region=bucket["region"])
