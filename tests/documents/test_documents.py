@@ -1,11 +1,11 @@
 """The tests run the commands of the documentation exactly as they are written."""
 
 import contextlib
+import http.client
 import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from collections import defaultdict
@@ -164,15 +164,17 @@ def test_the_commands_of_a_document_work(
             if "bin/kvnode" in text or "kvctl ui" in text:
                 # A reader would take longer to type the next command.
                 listening = re.findall(r"--listen(?:-client-urls http://| )(\S+)", text) or [client[7:]]
-                wait_until(lambda listening=listening: all(map(accepts, listening)), what=f"{block} listens")
+                wait_until(lambda listening=listening: all(map(answers, listening)), what=f"{block} listens")
 
 
-def accepts(address: str) -> bool:
-    host, port = address.split(":")
-    try:
-        socket.create_connection((host, int(port))).close()
-    except ConnectionRefusedError:
-        return False
+def answers(address: str) -> bool:
+    """An open port is not enough: a member opens it long before it serves."""
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=5)) as connection:
+        try:
+            connection.request("GET", "/version")
+            connection.getresponse()
+        except OSError:
+            return False
     return True
 
 
