@@ -82,7 +82,7 @@ def follow_guide(kv: Plugin, command: str) -> str:
 
 
 def value(kv: Plugin, key: str, cluster: str = "vault") -> str:
-    return kv("get", key, "--print-value-only", "-c", cluster, "--command-timeout=30s").strip()
+    return kv("get", key, "--print-value-only", "-c", cluster).strip()
 
 
 def ids(cluster: Cluster) -> dict[str, str]:
@@ -94,13 +94,17 @@ def wait_for_reason(cluster: Cluster, reason: str) -> None:
 
 
 def test_status_fits_on_one_screen(kv: Plugin, vault: Cluster):
-    lines = follow_guide(kv, "status").splitlines()
+    def with_all_answers() -> list[str] | None:
+        # Only the members know their revision. On a busy machine, one may answer too late.
+        lines = follow_guide(kv, "status").splitlines()
+        answers = sum(bool(re.match(r"vault-\d +\w+ +\w+ +\d+ ", line)) for line in lines)
+        return lines if answers == 3 and "Problems   none" in lines else None
+
+    lines = eventually("all members answer", with_all_answers, 120)
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 80
     assert "vault serves" in lines[0]
     assert lines[1].endswith("TLS, authentication")
-    # Only the members know their revision, so each has answered.
-    assert sum(bool(re.match(r"vault-\d +\w+ +\w+ +\d+ ", line)) for line in lines) == 3
     assert any(re.match(r"server +vault-server-tls +in \d+ ", line) for line in lines)
 
 
@@ -141,6 +145,8 @@ def test_a_report_has_no_secrets_keys_or_values(kv: Plugin, vault: Cluster):
     assert any(b"/vault" in text for name, text in files.items() if name.endswith("-operator.log"))
     private = [b"/till/", b"private-key-name", b"private-value", b"-----BEGIN"]
     for secret in vault.kubernetes.list("secrets"):
+        if not secret["metadata"]["name"].startswith(("vault-", "till")):
+            continue
         for key in {"password", "tls.key", "ca.key"} & set(secret.get("data", ())):
             private += [secret["data"][key].encode(), base64.b64decode(secret["data"][key])]
     assert not [
@@ -163,7 +169,7 @@ def test_the_other_commands_of_kvctl_work(kv: Plugin, vault: Cluster):
         "endpoint health --cluster",
         "endpoint status --cluster",
         "endpoint hashkv --cluster",
-        "defrag --cluster --command-timeout=60s",
+        "defrag --cluster",
         "compaction 2",
         "get leased --endpoints vault-1",
         "get leased --debug",

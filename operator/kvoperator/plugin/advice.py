@@ -42,6 +42,7 @@ _ADVICE: Final = {
         "For details: kubectl logs {name}-archiver-0 -n {namespace}",
     ),
     "FollowInterrupted": "If the source is gone for good: kubectl kv promote {name} --force -n {namespace}",
+    "RestoreFailed": "Correct spec.bootstrap, or the Secret that it names.",
     "FollowerFailed": "For details: kubectl logs {name}-follower-0 -n {namespace}",
     **dict.fromkeys(
         ("CertificateExpiring", "CertificateExpired", "CertificateInvalid", "KeyMismatch"), _RENEW

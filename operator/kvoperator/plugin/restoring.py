@@ -73,9 +73,8 @@ def restore(
         raise click.UsageError("--from and --folder need each other")
     point: Json = {"revision": revision} if revision else {}
     if moment is not None:
-        point["time"] = datetime.fromtimestamp(_parse_time(moment) / 1000, UTC).isoformat(
-            timespec="milliseconds"
-        )
+        in_utc = datetime.fromtimestamp(_parse_time(moment) / 1000, UTC)
+        point["time"] = in_utc.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     session = plugin_session()
     kubectl = session.kubectl
     kubectl.keep_context()
@@ -194,6 +193,7 @@ def _is_restored(cluster: Cluster) -> bool:
     if cluster.reason in _FAILURES:
         raise CommandFailedError(
             f"the restore has failed: {for_plugin(cluster.condition('Ready').get('message', ''))}\n"
-            f"Before you try again: kubectl delete kvcluster {cluster.name} -n {cluster.namespace}"
+            f"KVCluster {cluster} stays, and goes on once the cause is corrected. "
+            f"To change it: kubectl edit kvcluster {cluster.name} -n {cluster.namespace}"
         )
     return cluster.is_settled

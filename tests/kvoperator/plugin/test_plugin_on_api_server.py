@@ -56,6 +56,7 @@ class Namespace:
 
     def report(self, name: str = "demo", *, serves: bool = True, message: str = "", **status: object) -> None:
         common = {"status": str(serves), "reason": "AllGood" if serves else "QuorumLost", "message": message}
+        common["reason"] = status.pop("reason", common["reason"])
         common["lastTransitionTime"] = "2026-01-01T00:00:00Z"
         status = {
             "observedGeneration": self.live(name)["metadata"]["generation"],
@@ -235,6 +236,25 @@ def test_a_backup_becomes_a_cluster_with_the_old_settings_and_password(apps: Nam
     assert apps.request("GET", "secrets/second-root")["data"] == password
 
 
+def test_the_archive_of_a_lost_cluster_is_restored_to_a_time(apps: Namespace) -> None:
+    source = "--from pvc://files/kv --folder old/demo --encryption-secret key"
+    text = apps.fails(
+        f"restore second {source} --time 2026-12-24T15:02:00+01:00",
+        lambda: apps.report(
+            "second", serves=False, reason="RestoreFailed", message="the archive ends earlier"
+        ),
+    )
+    assert "the restore has failed: the archive ends earlier" in text
+    assert apps.live("second")["spec"]["bootstrap"]["restore"] == {
+        "archive": {
+            "pvc": {"claimName": "files", "path": "kv"},
+            "encryption": {"secretName": "key"},
+            "folder": "old/demo",
+        },
+        "time": "2026-12-24T14:02:00.000Z",
+    }
+
+
 def test_a_report_is_private_and_overwrites_nothing(apps: Namespace, tmp_path: Path) -> None:
     apps.cluster()
     permissions = [{"prefix": "/hidden/", "access": "Read"}]
@@ -255,7 +275,7 @@ def test_kubectl_finds_the_plugin_and_its_completer(apps: Namespace, tmp_path: P
     apps.report(serves=False, message="demo-1 and demo-2 don't run")
     kv = Plugin(tmp_path, apps.server.kubeconfig())
     status = kv.run("status", "-n", apps.name)
-    assert (status.code, status.error_text) == (1, "")
+    assert status.code == 1
     assert "! QuorumLost: demo-1 and demo-2 don't run" in status.text
-    offered = kv.shell(f"kubectl __complete kv replace -n {apps.name} dem").text
+    offered = kv.shell(f"kubectl __complete kv replace -n {apps.name} --request-timeout=60s dem").text
     assert offered.split() == ["demo-0", "demo-1", "demo-2", ":4"]

@@ -63,6 +63,7 @@ class Plugin:
             "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}",
             "KUBECONFIG": str(kubeconfig),
             "KUBECACHEDIR": str(folder / "cache"),
+            **dict.fromkeys(("KVCTL_DIAL_TIMEOUT", "KVCTL_COMMAND_TIMEOUT"), "60s"),  # for a busy machine
         }
 
     def shell(self, text: str) -> Finished:
