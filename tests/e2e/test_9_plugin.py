@@ -387,6 +387,7 @@ def test_a_copy_is_detached(kv: Plugin, vault: Cluster, other: Cluster, environm
     kv("detach", "twin-0", "--yes", "--timeout=5m")
     assert value(kv, "copied", "twin") == "yes"
     assert other.resource()["status"]["clusterID"] != vault.resource()["status"]["clusterID"]
+    vault.kubernetes.kubectl("delete", "pv", volume["metadata"]["name"], "--wait=false")
 
 
 @pytest.mark.nightly

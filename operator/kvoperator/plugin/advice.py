@@ -72,6 +72,8 @@ def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> l
     conditions = sorted(cluster.status("conditions") or (), key=lambda one: one["type"] != "Ready")
     for one in filter(_is_bad, conditions):
         reason, message = one.get("reason", ""), for_plugin(one.get("message", ""))
+        if reason == "Bootstrapping" and any(message.endswith(other.message) for other in found):
+            continue  # it only adds that the cluster is being created
         if not any(message in other.message or reason == other.reason for other in found):
             advice = "" if "kubectl " in message else _ADVICE.get(reason, "")
             found.append(

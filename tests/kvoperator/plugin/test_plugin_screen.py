@@ -133,6 +133,20 @@ async def test_hibernation_is_no_problem() -> None:
     assert problems(the_cluster(world)) == []
 
 
+def test_what_keeps_a_cluster_from_being_created_is_said_once() -> None:
+    conditions = [
+        {
+            "type": "Available",
+            "status": "False",
+            "reason": "Bootstrapping",
+            "message": "being created: a copy",
+        },
+        {"type": "Ready", "status": "False", "reason": "Copy", "message": "a copy"},
+    ]
+    live = {"metadata": {"name": "demo", "namespace": "apps"}, "status": {"conditions": conditions}}
+    assert problems(live) == [Problem("Copy", "a copy")]
+
+
 def test_a_cluster_without_an_operator_says_so() -> None:
     (found,) = problems({"metadata": {"name": "demo", "namespace": "apps", "generation": 1}})
     assert "check that the operator runs" in found.advice
