@@ -217,6 +217,59 @@ def storage() -> Iterator[Panel]:
     )
 
 
+def backups() -> Iterator[Panel]:
+    def backup(name: str) -> str:
+        return f"max({of(f'kvoperator_cluster_backup_{name}')})"
+
+    def age(title: str, name: str, about: str) -> stat.Panel:
+        # A time of 0 means never.
+        return number(title, f"time() - ({backup(name)} > 0)", "s", about=about, empty="none")
+
+    yield number(
+        "Backups work",
+        condition("BackupReady"),
+        about="The condition BackupReady. It needs spec.backup.",
+        empty="no backups",
+    ).mappings(words(("no", "red"), ("yes", "green")))
+    yield age("Age of the last snapshot", "last_success_seconds", "Of the newest scheduled snapshot.")
+    yield number(
+        "Next snapshot in",
+        f"{backup('next_seconds')} - time()",
+        "s",
+        about="Negative while a snapshot is being taken or is late.",
+        empty="none",
+    ).thresholds(steps("red", (-3600, "text")))
+    yield age(
+        "Age of the last proof", "last_proof_seconds", "A proof restores the backup and checks its hash."
+    )
+    yield age("Restorable for the last", "earliest_seconds", "The age of the oldest state that is kept.")
+    yield number(
+        "Gaps",
+        backup("gaps"),
+        about="Periods that a continuous backup can't restore. status.backup.gaps lists them.",
+        empty="not continuous",
+    ).thresholds(steps("green", (1, "orange")))
+    yield chart(
+        "Lag of the continuous backup",
+        "s",
+        (backup("lag_seconds"), "lag"),
+        about="A restore may lose the writes of this time. A few seconds are normal.",
+    ).no_value("no continuous backup")
+    follows = f"and {each('kvnode_following')} == 1"
+    yield chart(
+        "Lag behind the source",
+        "s",
+        (f"{each('kvnode_follow_lag_seconds')} {follows}", "$pod"),
+        about="A promotion by force may lose the writes of this time. Up to a second is normal.",
+    ).no_value("follows no source")
+    yield chart(
+        "Revisions behind the source",
+        "short",
+        (f"{each('kvnode_follow_lag_revisions')} {follows}", "$pod"),
+        about="As of the follower's last report. It doesn't grow while the source can't be reached.",
+    ).no_value("follows no source")
+
+
 def resources() -> Iterator[Panel]:
     yield chart("CPU", "short", (rate("process_cpu_seconds_total", "pod"), "$pod"), about="Cores in use.")
     yield chart("Memory", "bytes", (each("process_resident_memory_bytes"), "$pod"), about="Resident memory.")
@@ -234,6 +287,7 @@ ROWS = {
     "Consensus": consensus,
     "Requests": requests,
     "Storage": storage,
+    "Backups and standby": backups,
     "Resources": resources,
 }
 

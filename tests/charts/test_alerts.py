@@ -1,18 +1,25 @@
 """promtool plays a fault for each alert of the chart, and events that must cause none.
 
 Each case changes some series of a healthy cluster, with one value a minute. It lists all alerts that fire.
+Cases run side by side as clusters in one Prometheus, which shows that none hides another's fault.
 """
 
 import json
+import os
 import re
 import subprocess
+from collections import defaultdict
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from kvoperator.model.follow import Stage
 from kvoperator.model.status import ClusterStatus
 from kvtest.helm import CHARTS, needs_helm, one, template
+from kvtest.operator.archiver import BACKUP
+from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import lose_node, settled, turns
 from kvtest.operator.world import World
 from kvtest.prometheus import needs_prometheus
@@ -76,12 +83,18 @@ HEALTHY: Series = {
     **members("kvnode_disk_reserve_bytes", "100"),
     **members("kvnode_disk_stalled", "0"),
     **members("kvnode_memory_refusals_total", "3"),
+    **members("kvnode_follow_lag_seconds", "0.5"),
+    **members("kvnode_follow_filling", "0"),
     **handled("etcdserverpb.KV", "OK", "0+600x70"),
     **handled("etcdserverpb.KV", "Unavailable", "0+6x70"),
     **operator("is_leader", "1", ""),
     **operator("is_leader", "0", "", "standby"),
     **operator("reconcile_passes_total", "0+6x70", 'outcome="done"'),
     **operator("cluster_ready_replicas", "3"),
+    **operator("cluster_backup_last_success_seconds", "1"),
+    **operator("cluster_backup_next_seconds", "604800"),
+    **operator("cluster_backup_lag_seconds", "4"),
+    **condition("BackupReady", "False", "0"),
     **condition("Available", "True", "1"),
     **condition("Ready", "True", "1"),
     **condition("Degraded", "True", "0"),
@@ -96,7 +109,7 @@ class Case(NamedTuple):
     alerts: str = ""
     """Names, each with the member's pod after a slash if the alert is about one member."""
     minute: int = 22
-    """When to look. It is later than most alerts wait, and each minute costs CPU time."""
+    """When to look. It is later than most alerts wait."""
 
 
 FAULTS = {
@@ -111,12 +124,17 @@ FAULTS = {
     "KVClusterPeersSlow/demo-0": durations("etcd_network_peer_round_trip_time_seconds", "0.8"),
     "KVClusterMemoryShort/demo-0": first("kvnode_memory_refusals_total", "0+1x70"),
     "KVClusterOutOfSpace": members("etcd_debugging_server_alarms", "1", 'alarm_type="NOSPACE"'),
+    "KVClusterCorrupt": members("etcd_debugging_server_alarms", "1", 'alarm_type="CORRUPT"'),
     "KVClusterQuotaNearlyFull": members("etcd_mvcc_db_total_size_in_bytes", "850"),
     "KVClusterDiskNearlyFull/demo-0": first("kvnode_disk_free_bytes", "150"),
     "KVClusterDiskSlow/demo-0": durations("etcd_disk_wal_fsync_duration_seconds", "1"),
     "KVClusterDiskStalled/demo-0": first("kvnode_disk_stalled", "1"),
     "KVClusterCertificateInvalid": condition("CertificatesValid", "False", "1"),
     "KVClusterCertificateExpiring": condition("CertificatesFresh", "False", "1"),
+    "KVClusterBackupFailing": condition("BackupReady", "False", "1"),
+    "KVClusterBackupMissing": operator("cluster_backup_next_seconds", "-3601"),
+    "KVClusterBackupLagging": operator("cluster_backup_lag_seconds", "901+60x70"),
+    "KVClusterStandbyLagging": members("kvnode_follow_lag_seconds", "31+60x70"),
     "KVClusterMetricsMissing": first("up", "0"),
     "KVOperatorDown": operator("is_leader", None, ""),
     "KVOperatorFailing": operator("reconcile_passes_total", "0+6x70", 'outcome="bug"'),
@@ -129,7 +147,25 @@ CASES = {
         first("kvnode_disk_free_bytes", "50"), "KVClusterOutOfSpace KVClusterDiskNearlyFull/demo-0"
     ),
     "no member is discovered": Case(NO_MEMBERS, "KVClusterMetricsMissing"),
-    "one member is cut off": Case(first("etcd_server_has_leader", "0")),
+    "one member is cut off": Case(
+        {**first("etcd_server_has_leader", "0"), **first("kvnode_follow_lag_seconds", "0+60x70")}
+    ),
+    "a standby is being filled": Case(
+        {**members("kvnode_follow_filling", "1"), **members("kvnode_follow_lag_seconds", "0+60x70")}
+    ),
+    "a member of a lagging standby restarts": Case(
+        {**FAULTS["KVClusterStandbyLagging"], **first("kvnode_follow_lag_seconds", "31+60x19 5 65 125")},
+        "KVClusterStandbyLagging",
+    ),
+    "a snapshot takes long": Case(operator("cluster_backup_next_seconds", "0"), minute=65),
+    "the backups of a paused cluster look old": Case(
+        {
+            **FAULTS["KVClusterBackupMissing"],
+            **FAULTS["KVClusterBackupLagging"],
+            **condition("Paused", "True", "1"),
+        },
+        minute=65,
+    ),
     "watches and locks end with errors": Case(
         {
             **handled("etcdserverpb.Watch", "Unavailable", "0+600x70", "bidi_stream"),
@@ -177,12 +213,29 @@ async def cases_of_the_operator() -> dict[str, Case]:
         "being created": Case({**NO_MEMBERS, **reported(world)}, minute=30),
         "never created": Case({**NO_MEMBERS, **reported(world)}, "KVClusterNotReady", 65),
     }
-    world = await settled(tls={"managed": True})
-    cases["settled"] = Case(reported(world))
+    world = await settled(1, tls={"managed": True}, backup=BACKUP)
+    cases["settled"] = Case(reported(world), minute=65)
+    world.archiver.overrides = {"errors": {"snapshot": "access denied"}, "snapshots": 0}
+    await turns(world, 2)
+    cases["the bucket never worked"] = Case(
+        reported(world), "KVClusterBackupFailing KVClusterBackupMissing", 65
+    )
+    world.archiver.overrides = {}
+    await turns(world, 2)
+    world.archiver.is_reachable = False
+    await turns(world, 3, seconds=600)
+    cases["the archiver hangs"] = Case(reported(world), "KVClusterBackupFailing KVClusterBackupLagging")
     world.change_spec({"hibernated": True})
     await turns(world, 20)
     assert world.condition("Hibernated")["status"] == "True"
     cases["hibernated"] = Case({**NO_MEMBERS, **reported(world)}, minute=65)
+
+    world = await settled(1, follow=FOLLOW)
+    cases["a standby"] = Case(reported(world), minute=65)
+    world.follower.is_stalled = True
+    world.follower.state = replace(world.follower.state, stage=Stage.FILLING)
+    await turns(world, 2)
+    cases["a fill never ends"] = Case(reported(world), "KVClusterNotReady", 65)
 
     world = await settled()
     lose_node(world, "demo-2")
@@ -200,25 +253,26 @@ def rules() -> dict:
     return one(template(CHARTS / "kvcluster", values), "PrometheusRule")["spec"]
 
 
-def promtool_test(name: str, case: Case, severities: Mapping[str, str]) -> dict:
-    firing = []
-    for alert, _, pod in (word.partition("/") for word in case.alerts.split()):
-        where = 'namespace="system"' if alert.startswith("KVOperator") else CLUSTER
-        labels = f'alertname="{alert}", alertstate="firing", severity="{severities[alert]}", pod="{pod}"'
-        firing.append({"labels": "ALERTS{" + labels.replace(', pod=""', "") + f", {where}}}", "value": 1})
-    series = {**HEALTHY, **case.series}
-    return {
-        "name": name,
-        "interval": "1m",
-        "input_series": [
-            {"series": selector, "values": values if "x" in values else f"{values}x70"}
-            for selector, values in series.items()
-            if values is not None
-        ],
-        "promql_expr_test": [
-            {"expr": 'ALERTS{alertstate="firing"}', "eval_time": f"{case.minute}m", "exp_samples": firing}
-        ],
-    }
+def promtool_test(cases: Mapping[str, Case], severities: Mapping[str, str]) -> dict:
+    """Each case is a cluster with the name of the case."""
+    series, checks = {}, []
+    for name, case in cases.items():
+        cluster, firing = CLUSTER.replace("demo", name), []
+        series |= {
+            each.replace(CLUSTER, cluster): values for each, values in {**HEALTHY, **case.series}.items()
+        }
+        for alert, _, pod in (word.partition("/") for word in case.alerts.split()):
+            where = 'namespace="system"' if alert.startswith("KVOperator") else cluster
+            labels = f'alertname="{alert}", alertstate="firing", severity="{severities[alert]}", pod="{pod}"'
+            firing.append({"labels": "ALERTS{" + labels.replace(', pod=""', "") + f", {where}}}", "value": 1})
+        query = f'ALERTS{{alertstate="firing", kvcluster=~"{name}|"}}'
+        checks.append({"expr": query, "eval_time": f"{case.minute}m", "exp_samples": firing})
+    inputs = [
+        {"series": selector, "values": values if "x" in values else f"{values}x70"}
+        for selector, values in series.items()
+        if values is not None
+    ]
+    return {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
 
 
 async def test_each_alert_fires_for_its_fault_and_for_nothing_else(rules: dict, tmp_path: Path) -> None:
@@ -229,11 +283,16 @@ async def test_each_alert_fires_for_its_fault_and_for_nothing_else(rules: dict, 
     waits = {rule["alert"]: int(rule["for"].replace("1h", "60m").removesuffix("m")) for rule in alerts}
     for name, series in FAULTS.items():
         cases[name] = Case(series, name, waits[name.partition("/")[0]] + 2)
-    tests = [promtool_test(name, case, severities) for name, case in cases.items()]
+    # A group runs as long as its longest case. A case that changes the operator itself runs alone.
+    groups = defaultdict(dict)
+    for name, case in cases.items():
+        groups[case.minute // 15 if all(CLUSTER in each for each in case.series) else name][name] = case
+    tests = [promtool_test(group, severities) for group in groups.values()]
     (tmp_path / "rules.yaml").write_text(json.dumps(rules))
     (tmp_path / "tests.yaml").write_text(json.dumps({"rule_files": ["rules.yaml"], "tests": tests}))
     command = ["promtool", "test", "rules", "tests.yaml"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    thrifty = {**os.environ, "GOGC": "400", "GOMAXPROCS": "1"}  # less CPU time for Go's garbage collector
+    done = subprocess.run(command, cwd=tmp_path, env=thrifty, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -245,7 +304,7 @@ def test_descriptions_name_only_labels_that_the_alert_has(rules: dict) -> None:
 
 
 async def test_a_condition_that_a_cluster_no_longer_has_is_no_longer_exported() -> None:
-    world = await settled(tls={"managed": True})
+    world = await settled(1, tls={"managed": True})
     metrics = world.reconciler.tools.metrics
     status = ClusterStatus(observed_generation=1, replicas=0, ready_replicas=0, selector="", conditions=())
     assert any("CertificatesFresh" in name for name in reported(world))

@@ -1,7 +1,8 @@
 """The dashboard's queries and the alerts' expressions in a real Prometheus.
 
-It scrapes three real members, and the operator's own metrics and HTTP server after its passes over a
-simulated Kubernetes. The labels come from the chart's PodMonitors and the operator's pods.
+It scrapes three real members, which follow a fourth at first. It also scrapes the operator's own metrics and
+HTTP server after its passes over a simulated Kubernetes with backups. The labels come from the chart's
+PodMonitors and the operator's pods.
 """
 
 import asyncio
@@ -15,10 +16,14 @@ from pathlib import Path
 
 import pytest
 from kvclient import Client, KvClientError
+from kvclient.aio import Client as AsyncClient
+from kvclient.follow import control
 from kvoperator.base.metrics import Metrics
 from kvoperator.clients.kube import PODS
 from kvoperator.runtime.http import serve
+from kvtest.following import FollowerProcess, eventually
 from kvtest.helm import CHARTS, needs_helm, one, template
+from kvtest.operator.archiver import BACKUP
 from kvtest.operator.mistakes import settled
 from kvtest.operator.world import NAME, NAMESPACE
 from kvtest.ports import free_port
@@ -46,8 +51,9 @@ def check_dashboard(prometheus: Prometheus, board: dict, client: Client) -> None
     queries = [filled(target["expr"]) for panel in board["panels"] for target in panel.get("targets", ())]
 
     def without_data() -> list[str]:
-        client.put("key", "value")
-        client.get("key")
+        with contextlib.suppress(KvClientError):  # refused until the members are filled
+            client.put("key", "value")
+            client.get("key")
         if prometheus.query("count(up == 1) == 5"):
             queries[:] = [
                 query
@@ -69,10 +75,22 @@ def check_selectors(prometheus: Prometheus, expressions: list[str]) -> None:
     selectors = {found for text in expressions for found in re.findall(r"\w+\{[^}]*\}", filled(text))}
     assert len(selectors) > 40
     # A cluster has these conditions only at times. test_alerts.py plays hibernation with the operator's code.
-    selectors = {re.sub(r'"(Hibernated|Upgraded)"', '"Ready"', each) for each in selectors}
+    selectors = {re.sub(r'"(Hibernated|Upgraded)[^"]*"', '"Ready"', each) for each in selectors}
     selectors = {each.replace('outcome!="done"', 'outcome="done"') for each in selectors}
     needed = [each for each in selectors if each.partition("{")[0] not in ONLY_DURING_FAULTS]
     until_none_is_left(lambda: [each for each in needed if not prometheus.query(each)])
+
+
+def check_lag(prometheus: Prometheus, alert: str, follower: FollowerProcess) -> None:
+    """The alert's limit is lower here, to save half a minute."""
+    impatient = alert.replace("> 30", "> 2")
+    follower.kill()
+    until_none_is_left(lambda: [] if prometheus.query(impatient) else [impatient])
+
+
+async def promote(endpoints: list[str]) -> None:
+    async with AsyncClient(endpoints, timeout_s=60) as client:
+        await eventually(lambda: control.force_switch(client), "the promotion")
 
 
 def check_faults(
@@ -101,7 +119,7 @@ def check_faults(
     until_none_is_left(lambda: [alert for alert in lost if not holds(alert)])
 
 
-def check_all(folder: Path, operator_ports: list[int], member_pods: list[dict]) -> None:
+def check_all(folder: Path, operator_ports: list[int], pods: list[dict]) -> None:
     values = {"crds": {"install": False}, "monitoring": {"enabled": True, "interval": "1s"}}
     objects = template(CHARTS / "kvcluster", values)
     board = json.loads(one(objects, "ConfigMap")["data"]["kvcluster.json"])
@@ -112,7 +130,11 @@ def check_all(folder: Path, operator_ports: list[int], member_pods: list[dict]) 
 
     cluster = ClusterProcesses(folder, 3, flags={"quota-backend-bytes": "4000000"})
     cluster[0].flags["metrics"] = "extensive"
+    (folder / "source").mkdir()
+    source = ClusterProcesses(folder / "source", 1)
     ports = (member.metrics_port for member in cluster)
+    selector = of_members["spec"]["selector"]["matchLabels"]
+    member_pods = [each for each in pods if selector.items() <= each["labels"].items()]
     scrapes = [
         scrape_config(of_operator, {port: pod | {"name": f"operator-{port}"} for port in operator_ports}),
         scrape_config(of_members, dict(zip(ports, member_pods, strict=True))),
@@ -120,20 +142,27 @@ def check_all(folder: Path, operator_ports: list[int], member_pods: list[dict]) 
     with (
         running_prometheus(folder, scrapes) as prometheus,
         cluster,
+        source,
+        FollowerProcess(source.endpoints, cluster.endpoints, folder / "follower.log") as follower,
         Client(cluster.endpoints[:1], timeout_s=60) as client,
     ):
+        # A cluster that has been written can't begin to follow.
+        follows = "sum(kvnode_following) == 3"
+        until_none_is_left(lambda: [] if prometheus.query(follows) else [follows])
         check_dashboard(prometheus, board, client)
         panels = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
         check_selectors(prometheus, [*alerts.values(), *panels])
+        check_lag(prometheus, alerts["KVClusterStandbyLagging"], follower)
+        asyncio.run(promote(cluster.endpoints))
         check_faults(prometheus, alerts, cluster, client)
 
 
 async def test_every_query_returns_data_and_real_faults_meet_the_alerts(tmp_path: Path) -> None:
-    world = await settled(tls={"managed": True})
+    world = await settled(tls={"managed": True}, backup=BACKUP)
     active, standby = world.reconciler.tools.metrics, Metrics()
     active.is_leader.set(1)  # the process does these two, not the passes
     active.passes.labels("done").inc()
-    pods = [pod["metadata"] for pod in world.kube.all(PODS, NAMESPACE)]
+    pods = [pod["metadata"] for pod in (*world.kube.all(PODS, NAMESPACE), world.archiver.pod(world))]
     ports = [free_port(), free_port()]
     async with contextlib.AsyncExitStack() as stack:
         for port, metrics in zip(ports, (active, standby), strict=True):

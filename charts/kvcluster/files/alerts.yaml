@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: A cluster refuses writes for lack of space.
           description: "The quota or a disk of {{ $labels.namespace }}/{{ $labels.kvcluster }} is full."
+      - alert: KVClusterCorrupt
+        expr: max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", alarm_type="CORRUPT"}) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A cluster has a CORRUPT alarm.
+          description: "The members of {{ $labels.namespace }}/{{ $labels.kvcluster }} differ, or another cluster has taken over from it."
       # Members begin to compact at 70 %, so this fires only if that doesn't help or is turned off.
       - alert: KVClusterQuotaNearlyFull
         expr: max by (namespace, kvcluster) (etcd_mvcc_db_total_size_in_bytes{job="kvnode"} / (etcd_server_quota_backend_bytes{job="kvnode"} > 0)) > 0.8
@@ -159,6 +166,54 @@ groups:
         annotations:
           summary: A certificate expires soon.
           description: "A certificate or authority of {{ $labels.namespace }}/{{ $labels.kvcluster }} was not renewed in time."
+
+  # The operator doesn't look at the backups of a paused cluster, so their series are out of date.
+  - name: kvcluster.backups
+    rules:
+      - alert: KVClusterBackupFailing
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="BackupReady", status="False"}[2m])) == 1
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition=~"Hibernated|Paused", status="True"}[2m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Backups or their proofs fail.
+          description: "The condition BackupReady of {{ $labels.namespace }}/{{ $labels.kvcluster }} is False."
+      # It compares with the cluster's own schedule, because no fixed age fits both hourly and weekly snapshots.
+      - alert: KVClusterBackupMissing
+        expr: |-
+          (
+            max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_backup_next_seconds{job="kvoperator"}[2m])) < time() - 3600
+            or
+            max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_backup_last_success_seconds{job="kvoperator"}[2m])) == 0
+          )
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition=~"Hibernated|Paused", status="True"}[2m])) == 1
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: A cluster lacks a scheduled snapshot.
+          description: "A snapshot of {{ $labels.namespace }}/{{ $labels.kvcluster }} is two hours late, or there is none at all."
+      - alert: KVClusterBackupLagging
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_backup_lag_seconds{job="kvoperator"}[2m])) > 900
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition=~"Hibernated|Paused", status="True"}[2m])) == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: A continuous backup is far behind.
+          description: "A restore of {{ $labels.namespace }}/{{ $labels.kvcluster }} may lose the writes of the last {{ $value | humanizeDuration }}."
+      # A member's lag starts at 0 when it restarts, so take the largest. Other alerts cover a member without a leader.
+      - alert: KVClusterStandbyLagging
+        expr: |-
+          max by (namespace, kvcluster) (kvnode_follow_lag_seconds{job="kvnode"} and kvnode_follow_filling{job="kvnode"} == 0 and etcd_server_has_leader{job="kvnode"} == 1) > 30
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A cluster is behind the source that it follows.
+          description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} may lack its source's writes of the last {{ $value | humanizeDuration }}."
 
   - name: kvcluster.monitoring
     rules:
