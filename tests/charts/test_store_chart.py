@@ -120,12 +120,20 @@ def test_values_for_bitnamis_chart_keep_their_meaning(values: dict, config: dict
     assert spec_of(objects) == {**basics, "config": config}
 
 
+def test_a_cluster_can_follow_the_old_etcd_and_have_backups() -> None:
+    values = yaml.safe_load(guide_blocks("chart-for-a-cluster.md")[-1])
+    backup = yaml.safe_load(guide_blocks("scheduled-backups.md")[0])["spec"]["backup"]
+    spec = spec_of(template(CHART, {**values, "backup": backup, "disasterRecovery": {"enabled": True}}))
+    assert (spec["follow"], spec["backup"], spec.get("auth")) == (values["spec"]["follow"], backup, None)
+
+
 def test_a_user_of_the_parent_chart_can_change_everything(tmp_path: Path) -> None:
     parent = make_parent(tmp_path, {"etcd": {**MILVUS, "users": {"old": {}, "app": {}}}}, calls=CALLS)
     etcd = {
         "auth": {"rbac": {"create": True, "rootPassword": "12345"}},
         "users": {"old": None, "app": {"secret": {"name": "{{ .Release.Name }}-login"}}},
         "keepOnUninstall": True,
+        "podAntiAffinityPreset": "hard",
         "nodeSelector": {"disk": "fast"},
         "podLabels": {"team": "shop"},
         "extraEnvVars": [{"name": "ETCD_METRICS", "value": "extensive"}],
@@ -138,7 +146,7 @@ def test_a_user_of_the_parent_chart_can_change_everything(tmp_path: Path) -> Non
     assert one(objects, "Calls")["secret"] == secret["metadata"]["name"] == "release-etcd"
     assert one(objects, "Calls")["endpoint"].startswith("https://")
     assert {base64.b64decode(secret["data"][key]) for key in ("password", "etcd-root-password")} == {b"12345"}
-    assert spec["storage"]["storageClassName"] == "ssd"
+    assert (spec["storage"]["storageClassName"], spec["antiAffinity"]) == ("ssd", "Required")
     assert spec["imagePullSecrets"] == [{"name": "one"}, {"name": "two"}]
     assert spec["config"] == {"autoCompaction": {"retentionSeconds": 60}}
     assert spec["podTemplate"] == {
@@ -177,6 +185,7 @@ def test_history_is_counted_as_in_etcd(mode: str, retention: object, kept: dict 
         ({"users": {"shop": {"permission": []}}}, "permission"),
         ({"auth": {"client": {"secureTransport": True}}}, "secureTransport has no effect.*Set spec.tls"),
         ({"auth": {"rbac": {"existingSecret": "mine"}}}, "existingSecretPasswordKey"),
+        ({"nodeAffinityPreset": {"type": "hard", "key": "disk"}}, "nodeAffinityPreset.type .*Set affinity"),
         ({"disasterRecovery": {"enabled": True}}, "Set backup"),
         ({"networkPolicy": {"enabled": True, "allowExternal": False}}, "allowedClients"),
     ],

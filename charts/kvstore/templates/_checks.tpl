@@ -4,12 +4,15 @@
 {{- $spec := include "kvstore.spec" . | fromYaml -}}
 {{- $rbac := $values.auth.rbac -}}
 {{- $hasTls := hasPrefix "https" (include "kvstore.endpoint" .) -}}
+{{- $hasAffinity := dig "podTemplate" "spec" "affinity" nil $spec -}}
 {{- range list
   (list "auth.client.secureTransport" $hasTls "Set spec.tls, for example to {managed: true}")
   (list "auth.client.enableAuthentication" $hasTls "Set spec.tls, for example to {managed: true}")
   (list "auth.tls.enabled" $hasTls "Set spec.tls, for example to {managed: true}")
   (list "disasterRecovery.enabled" $spec.backup "Set backup")
   (list "startFromSnapshot.enabled" $spec.bootstrap "Set spec.bootstrap.restore")
+  (list "podAffinityPreset" $hasAffinity "Set affinity")
+  (list "nodeAffinityPreset.type" $hasAffinity "Set affinity")
   (list "persistence.existingClaim" false "The operator makes a volume claim for each member")
   (list "configuration" false "Use spec.config and extraEnvVars")
   (list "existingConfigmap" false "Use spec.config and extraEnvVars")

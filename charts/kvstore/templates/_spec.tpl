@@ -28,6 +28,7 @@
 
 {{- $spec := include "kvstore.filled" (dict
   "replicas" $values.replicaCount
+  "antiAffinity" (ternary "Required" "" (eq (toString $values.podAntiAffinityPreset) "hard"))
   "storage" $storage
   "auth" $auth
   "backup" $values.backup
