@@ -1,14 +1,15 @@
-"""The chart kvstore as a dependency: its refusals, an upgrade, an uninstall and a second installation."""
+"""The chart kvstore as a dependency: its refusals, an upgrade, backups, and a second installation."""
 
 import json
 import re
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import yaml
 from kvtest.documents import ROOT
-from kvtest.e2e.kubernetes import CommandFailedError, Kubernetes, condition, eventually, run
+from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes, condition, eventually, run
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.timeline import Timeline
 from kvtest.helm import CHARTS, guide_blocks, make_parent
@@ -55,20 +56,30 @@ def test_helm_refuses_to_replace_etcd_or_to_monitor_without_the_crds(workload: K
             )
 
 
-def test_the_data_outlives_an_upgrade_and_an_uninstall(
+@pytest.fixture
+def app(workload: Kubernetes) -> Iterator[None]:
+    """Removes the release and its data afterwards."""
+    yield
+    helm(workload, "uninstall", "app", "--ignore-not-found", "--wait", "--timeout=120s")
+    workload.kubectl("wait", "pod/app-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
+    left = ("pvc/data-app-etcd-0", "pvc/app-backups", "secret/app-etcd-root")
+    workload.kubectl("delete", *left, "--ignore-not-found", timeout_s=100)
+
+
+def kvctl(workload: Kubernetes, *arguments: str) -> str:
+    def call() -> str:
+        return workload.execute("parent-shop", "kvctl", *arguments)
+
+    return eventually("the application's kvctl works", call, 150).strip()
+
+
+@pytest.mark.usefixtures("app")
+def test_an_application_gets_its_store_and_an_upgrade_changes_nothing(
     workload: Kubernetes, parent: Path, timeline: Timeline
 ):
-    def reason() -> str:
-        return condition(workload.get("kvcluster", "app-etcd"), "Ready").get("reason", "")
-
-    def kvctl(*arguments: str) -> str:
-        return eventually(
-            "the application's kvctl works", lambda: workload.execute("parent-shop", "kvctl", *arguments), 150
-        )
-
     with timeline.step("a chart that depends on kvstore, until its application has written"):
         helm(workload, "install", "app", parent)
-        assert kvctl("put", "/shop/a", "kept").strip() == "OK"
+        assert kvctl(workload, "put", "/shop/a", "1") == "OK"
     with pytest.raises(CommandFailedError, match="permission denied"):
         workload.execute("parent-shop", "kvctl", "put", "/other", "1")
 
@@ -76,16 +87,46 @@ def test_the_data_outlives_an_upgrade_and_an_uninstall(
     helm(workload, "upgrade", "app", parent)
     assert workload.get("kvcluster", "app-etcd")["metadata"]["generation"] == before
 
-    with timeline.step("... uninstalled, installed again, and the old data read"):
-        helm(workload, "uninstall", "app", "--wait", "--timeout=120s")
-        workload.kubectl("wait", "pod/app-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
-        helm(workload, "install", "app", parent)
-        eventually("the cluster asks about the volumes", lambda: reason() == "ForeignVolume", 90)
-        message = condition(workload.get("kvcluster", "app-etcd"), "Ready")["message"]
-        run(tuple(shlex.split(re.search(r"(kubectl annotate .*?)\. ", message)[1])), timeout_s=60)
-        assert kvctl("get", "/shop/a", "--print-value-only").strip() == "kept"
-    helm(workload, "uninstall", "app")
-    workload.kubectl("delete", "pvc/data-app-etcd-0", "secret/app-etcd-root", "--wait=false")
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+@pytest.mark.usefixtures("app")
+def test_data_and_backups_outlive_an_uninstall(workload: Kubernetes, parent: Path):
+    def shown(name: str) -> JsonObject:
+        return condition(workload.get("kvcluster", "app-etcd"), name)
+
+    def backups() -> tuple[str, str]:
+        eventually("backups work", lambda: shown("BackupReady").get("reason") == "BackedUp", 150)
+        status = workload.get("kvcluster", "app-etcd")["status"]["backup"]
+        return status["location"], status["earliestTime"]
+
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    workload.apply(
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "app-backups"},
+            "spec": claim,
+        }
+    )
+    backup = {"continuous": True, "target": {"pvc": {"claimName": "{{ .Release.Name }}-backups"}}}
+    install = ("install", "app", parent, f"--set-json=etcd.backup={json.dumps(backup)}")
+    helm(workload, *install)
+    assert kvctl(workload, "put", "/shop/a", "kept") == "OK"
+    before = backups()
+
+    helm(workload, "uninstall", "app", "--wait", "--timeout=120s")
+    workload.kubectl("wait", "pod/app-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
+    helm(workload, *install)
+    eventually(
+        "the cluster asks about the volumes", lambda: shown("Ready").get("reason") == "ForeignVolume", 90
+    )
+    run(
+        tuple(shlex.split(re.search(r"(kubectl annotate .*?)\. ", shown("Ready")["message"])[1])),
+        timeout_s=60,
+    )
+    assert kvctl(workload, "get", "/shop/a", "--print-value-only") == "kept"
+    assert backups() == before
 
 
 @pytest.mark.nightly
