@@ -14,6 +14,7 @@ from kvnode.read.range_read import execute_range
 from kvnode.server.errors import LeaderFailureTimeoutError, RequestTimeoutError, StoppedError
 from kvnode.status import KvError
 from kvtest.raft.invariants import InvariantBrokenError
+from kvtest.sim.following import VOID_TTL_S
 from kvtest.sim.linear import ClientHistory, Op, linearization
 from kvtest.sim.process import Process
 from kvtest.sim.users import SimUsers
@@ -296,6 +297,8 @@ class SimClients:
         asked_s, jumped_s = world.now_s, world.jumped_s
 
         def done(ttl_s: int | KvError) -> None:
+            if ttl_s == VOID_TTL_S:
+                raise InvariantBrokenError(f"lease {lease_id} was renewed at the source after the switch")
             if isinstance(ttl_s, int) and ttl_s:
                 world.note("renewed", process.member_id, lease_id, ttl_s)
                 self._promise(lease_id, asked_s, ttl_s, jumped_s)

@@ -42,10 +42,12 @@ from kvtest.sim.process import Process
 if TYPE_CHECKING:
     from kvtest.sim.world import SimWorld
 
-__all__ = ["SimFollower", "Source"]
+__all__ = ["VOID_TTL_S", "SimFollower", "Source"]
 
 #: Yields a request and gets its response, or yields the seconds to sleep.
 _Work = Generator[Message | float, Any, Any]
+#: The source's answer to a renewal after the switch. No client may get it.
+VOID_TTL_S = 1_000_000
 _PART_BYTES = 3000
 _TIMEOUT_S = 1.0
 #: A member would refuse these steps again, so the real follower would give up.
@@ -60,7 +62,7 @@ class Source:
         self._machine = StateMachine()
         self.store, self.lessor = self._machine.applier.store, self._machine.applier.lessor
         self.lessor.promote(world.now_s, 0.0)
-        self.is_fenced = False
+        self.is_fenced = self._is_replaced = False
 
     def write(self, kind: CommandKind, payload: bytes) -> Message | KvError:
         if self.is_fenced:
@@ -89,7 +91,8 @@ class Source:
             result = rpc.RangeResponse(header=rpc.ResponseHeader(revision=self.store.current_revision))
         elif call.method == RelayCall.LEASE_KEEP_ALIVE:
             lease_id = rpc.LeaseKeepAliveRequest.FromString(call.request).ID
-            result = rpc.LeaseKeepAliveResponse(TTL=self.lessor.renew(lease_id, self._world.now_s))
+            ttl_s = VOID_TTL_S if self._is_replaced else self.lessor.renew(lease_id, self._world.now_s)
+            result = rpc.LeaseKeepAliveResponse(TTL=ttl_s)
         else:
             result = self.write(CommandKind[RelayCall.Method.Name(call.method)], call.request)
         if isinstance(result, KvError):
@@ -124,6 +127,7 @@ class Source:
         """Compare a member with the source, if they are at the same revision."""
         store, state = applier.store, applier.following.state
         if state.phase == FollowState.SWITCHED:
+            self._is_replaced = True
             if not self.is_fenced or state.switched_revision != self.store.current_revision:
                 raise InvariantBrokenError(f"member {member_id} has switched, but the source goes on")
         elif applier.lessor.is_primary and state.phase == FollowState.FOLLOWING:
@@ -303,6 +307,8 @@ class SimFollower:
             revision=source.store.current_revision,
             attempt=self._attempt,
         )
+        if not world.is_calm and self._rng.random() < 0.5:
+            world.faults.partition()  # so that some members hear of the switch late
         if world.is_calm or self._rng.random() < 0.5:
             return (yield promote)
         # The switch times out, and its refusal races with the promotion.
