@@ -58,8 +58,9 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     archive.add_argument("--port", type=int, default=ARCHIVER_PORT, help="port of the report")
     archive.set_defaults(run=lambda args: _report(lambda: _archive(args)))
 
+    snapshot.add_argument("--endpoint", required=True, help="client URL of the cluster")
+    archive.add_argument("--endpoint", required=True, help="client URLs of the cluster, separated by commas")
     for command in (snapshot, archive):
-        command.add_argument("--endpoint", required=True, help="client URL of the cluster")
         command.add_argument("--tls-dir", type=Path, help="folder with ca.crt, tls.crt and tls.key")
 
     restore = commands.add_parser(
@@ -176,7 +177,7 @@ def _archive(args: argparse.Namespace) -> dict[str, Any]:
 
     async def work() -> dict[str, Any]:
         with client_tls(args.tls_dir, os.environ.get(MORE_AUTHORITIES, "")) as tls:
-            async with Client([args.endpoint], tls=tls, credentials=_credentials()) as client:
+            async with Client(args.endpoint.split(","), tls=tls, credentials=_credentials()) as client:
                 service = ArchiverService(
                     client,
                     int(args.cluster_id, 16),

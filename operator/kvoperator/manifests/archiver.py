@@ -128,7 +128,7 @@ class Archiver:
     def _pod(self) -> Manifest:
         spec, storage = self.spec, storage_of(self.folder, is_read_only=False)
         args = [
-            f"--endpoint={names.service_url(self.cluster, self.namespace, has_tls=spec.has_tls)}",
+            f"--endpoint={','.join(self._endpoints())}",
             f"--cluster-id={self.cluster_id:x}",
             f"--namespace={self.namespace}",
             f"--target={storage.location}",
@@ -179,6 +179,12 @@ class Archiver:
             "failureThreshold": 6,
         }
         return agent_pod(spec, container, volumes, self.backup.service_account)
+
+    def _endpoints(self) -> list[str]:
+        """The archiver picks a follower, to spare the leader. Three members are enough to have one."""
+        has_tls, ordinals = self.spec.has_tls, range(3 if self.spec.replicas >= 3 else 0)
+        members = [names.client_url(self.cluster, self.namespace, one, has_tls=has_tls) for one in ordinals]
+        return [*members, names.service_url(self.cluster, self.namespace, has_tls=has_tls)]
 
     def _resources(self) -> Manifest:
         """Like a snapshot's pod, but with requests even if the spec has none: a quota may demand them."""

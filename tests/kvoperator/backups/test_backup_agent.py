@@ -150,8 +150,9 @@ async def test_the_pod_s_command_backs_up_and_ends_cleanly(
         archiver = Archiver(**names, cluster_id=cluster_id, spec=spec, backup=spec.backup)
         workload = archiver.stateful_set(replicas=1, secrets_hash="", last_proof="")
         (container,) = workload["spec"]["template"]["spec"]["containers"]
+        assert container["args"][0].count(".demo-peers.") == 3, "it can choose a follower"
         here = (
-            f"--endpoint={member.client_url}",
+            f"--endpoint=http://127.0.0.1:{free_port()},{member.client_url}",
             f"--request-file={pod.request_file}",
             f"--scratch={tmp_path}",
         )
