@@ -7,12 +7,14 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
+from kvclient import TlsConfig
 from kvclient.aio import Client
 from kvclient.tokens import Credentials
 from kvoperator.clients import member as member_client
 from kvoperator.clients.member import MemberClient
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
 from kvoperator.model.observed import MemberId
+from kvtest.certificates import TestAuthority
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
 
@@ -138,6 +140,26 @@ async def test_without_a_quorum_there_is_no_member_list(tmp_path: Path) -> None:
         assert (again.member_id, again.leader_id) == (report.statuses[0].member_id, None)
         assert again.applied_index >= report.statuses[0].applied_index > 0
         assert not again.is_linearizable
+
+
+async def test_with_authentication_the_certificate_gets_the_status_without_a_quorum(tmp_path: Path) -> None:
+    folder = tmp_path / "tls"
+    files = TestAuthority(folder).issue("root")
+    (folder / "tls.crt").symlink_to(files.cert_file)
+    (folder / "tls.key").symlink_to(files.key_file)
+    tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
+    with ClusterProcesses(tmp_path, 2, tls=files) as pair:
+        async with Client(pair.endpoints, tls=tls, timeout_s=60) as client:
+            await client.auth.add_user("root", "secret")
+            await client.auth.grant_role("root", "root")
+            await client.auth.enable()
+        pair[1].kill()
+        operator = MemberClient(folder, Credentials("root", "secret"))
+        async with asyncio.timeout(120):
+            status = None
+            while status is None or status.leader_id is not None:
+                status = (await operator.observe({0: pair[0].client_url})).statuses.get(0)
+        assert status.applied_index > 0
 
 
 async def test_members_with_authentication_answer_only_with_the_right_credentials(

@@ -228,7 +228,22 @@ class MemberClient:
             logger.debug("member did not answer", extra={"endpoint": endpoint, "error": str(error)})
             if _is_access_refused(error):
                 return _Answer(status=status, problem=_AUTH_PROBLEM.format(error.text))
-        return _Answer(status=status or (await self._status_over_http(endpoint))[1])
+        if status is None:
+            (_, over_http), by_certificate = await asyncio.gather(
+                self._status_over_http(endpoint), self._status_by_certificate(endpoint)
+            )
+            status = over_http or by_certificate
+        return _Answer(status=status)
+
+    async def _status_by_certificate(self, endpoint: str) -> MemberStatus | None:
+        """A login with a password needs a quorum, and over HTTP a certificate names no user."""
+        if self._tls is None or self._credentials is None:
+            return None
+        async with MemberClient(self._tls_directory)._client([endpoint], _READ_TIMEOUT_S) as client:
+            try:
+                return _status(await client.maintenance.status(endpoint))
+            except KvClientError:
+                return None
 
     async def feature_level(self, endpoint: str) -> int | None:
         context = None if self._tls_directory is None else client_context(self._tls_directory)
