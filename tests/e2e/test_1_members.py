@@ -174,6 +174,7 @@ def test_a_stateful_set_that_was_scaled_by_hand_is_restored(
     assert demo.member_ids() == members
 
 
+@pytest.mark.nightly
 def test_the_cluster_serves_while_a_node_is_down(
     demo: Cluster, writer: Writer, faults: Faults, safe_node: str, checked: None, timeline: Timeline
 ):

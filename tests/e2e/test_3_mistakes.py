@@ -78,6 +78,7 @@ def test_the_advice_helps_if_volumes_can_not_grow(cluster: Cluster, workload: Ku
     eventually("the StatefulSet has the same pods", lambda: cluster.pod_uids() == before, 30)
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("faults")  # only in the lab
 def test_a_replaced_member_gets_a_volume_of_the_grown_size(
     other: Cluster, workload: Kubernetes, timeline: Timeline
@@ -133,6 +134,7 @@ def test_a_learner_goes_on_copying_after_the_deadline(
     assert other.pods()["other-1"]["status"]["containerStatuses"][0]["restartCount"] == 0
 
 
+@pytest.mark.nightly
 def test_a_quota_that_refuses_a_claim_is_named(cluster: Cluster, workload: Kubernetes):
     workload.kubectl("create", "quota", "claims", "--hard=persistentvolumeclaims=3")
     eventually("the quota counts", lambda: workload.get("quota", "claims")["status"].get("used"), 30)

@@ -25,6 +25,7 @@ def staging(environment) -> Iterator[Kubernetes]:
     STAGING.kubectl("delete", "namespace", STAGING.namespace, "--wait=false")
 
 
+@pytest.mark.nightly
 def test_a_copy_in_another_namespace_becomes_a_cluster_of_its_own(
     settled: Cluster, staging: Kubernetes, writer: Writer, timeline: Timeline
 ):

@@ -27,7 +27,7 @@ def backups_claim(demo: Cluster) -> str:
     return CLAIM
 
 
-@pytest.fixture(params=["volume", "bucket"])
+@pytest.fixture(params=[pytest.param("volume", marks=pytest.mark.nightly), "bucket"])
 def target(request: pytest.FixtureRequest) -> JsonObject:
     if request.param == "volume":
         return {"pvc": {"claimName": request.getfixturevalue("backups_claim"), "path": "demo"}}

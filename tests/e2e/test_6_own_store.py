@@ -16,11 +16,12 @@ from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.store import Store
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.witness import Witness
+from kvtest.effort import effort
 
 OWN = Kubernetes(namespace="own-store")
 CONFIG_MAPS = "/api/v1/namespaces/own-store/configmaps"
 SECRETS = "/api/v1/namespaces/own-store/secrets"
-COUNT, PAGE = 5000, 500
+COUNT, PAGE = effort(5000), effort(500)
 ROLLOUT_TIMEOUT_S = 180
 COMPACTION_TIMEOUT_S = 120
 
