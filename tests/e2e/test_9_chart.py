@@ -27,7 +27,7 @@ def parent(environment, tmp_path_factory: pytest.TempPathFactory) -> Path:
     values = yaml.safe_load(guide_blocks(GUIDE)[0])
     values |= {"enabled": True, "replicaCount": 1, "autoCompactionRetention": "1h", "prefix": "/shop/"}
     command = ["python", "-c", "import signal; signal.pause()"]
-    pod = restricted_pod("parent-shop", image=environment.node_image, command=command, node=None)
+    pod = restricted_pod("{{ .Release.Name }}-shop", image=environment.node_image, command=command, node=None)
     pod["spec"]["containers"][0]["volumeMounts"] = [{"name": "kv", "mountPath": "/etc/kvcluster/client"}]
     pod["spec"]["volumes"] = [{"name": "kv", "secret": {"secretName": "{{ .Release.Name }}-etcd-shop"}}]
     return make_parent(tmp_path_factory.mktemp("parent"), {"etcd": values}, pod=json.dumps(pod))
@@ -57,31 +57,31 @@ def test_helm_refuses_to_replace_etcd_or_to_monitor_without_the_crds(workload: K
 
 
 @pytest.fixture
-def app(workload: Kubernetes) -> Iterator[None]:
-    """Removes the release and its data afterwards."""
+def cleanup(workload: Kubernetes) -> Iterator[None]:
+    """Each test has a release of its own, so nothing has to wait for the deletion."""
     yield
-    helm(workload, "uninstall", "app", "--ignore-not-found", "--wait", "--timeout=120s")
-    workload.kubectl("wait", "pod/app-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
-    left = ("pvc/data-app-etcd-0", "pvc/app-backups", "secret/app-etcd-root")
-    workload.kubectl("delete", *left, "--ignore-not-found", timeout_s=100)
+    helm(workload, "uninstall", "app", "kept", "--ignore-not-found")
+    left = ("pvc/data-app-etcd-0", "secret/app-etcd-root")
+    left += ("pvc/data-kept-etcd-0", "secret/kept-etcd-root", "pvc/kept-backups")
+    workload.kubectl("delete", *left, "--ignore-not-found", "--wait=false")
 
 
-def kvctl(workload: Kubernetes, *arguments: str) -> str:
+def kvctl(workload: Kubernetes, pod: str, *arguments: str) -> str:
     def call() -> str:
-        return workload.execute("parent-shop", "kvctl", *arguments)
+        return workload.execute(pod, "kvctl", *arguments)
 
     return eventually("the application's kvctl works", call, 150).strip()
 
 
-@pytest.mark.usefixtures("app")
+@pytest.mark.usefixtures("cleanup")
 def test_an_application_gets_its_store_and_an_upgrade_changes_nothing(
     workload: Kubernetes, parent: Path, timeline: Timeline
 ):
     with timeline.step("a chart that depends on kvstore, until its application has written"):
         helm(workload, "install", "app", parent)
-        assert kvctl(workload, "put", "/shop/a", "1") == "OK"
+        assert kvctl(workload, "app-shop", "put", "/shop/a", "1") == "OK"
     with pytest.raises(CommandFailedError, match="permission denied"):
-        workload.execute("parent-shop", "kvctl", "put", "/other", "1")
+        workload.execute("app-shop", "kvctl", "put", "/other", "1")
 
     before = workload.get("kvcluster", "app-etcd")["metadata"]["generation"]
     helm(workload, "upgrade", "app", parent)
@@ -90,33 +90,33 @@ def test_an_application_gets_its_store_and_an_upgrade_changes_nothing(
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-@pytest.mark.usefixtures("app")
+@pytest.mark.usefixtures("cleanup")
 def test_data_and_backups_outlive_an_uninstall(workload: Kubernetes, parent: Path):
     def shown(name: str) -> JsonObject:
-        return condition(workload.get("kvcluster", "app-etcd"), name)
+        return condition(workload.get("kvcluster", "kept-etcd"), name)
 
-    def backups() -> tuple[str, str]:
+    def backups() -> tuple[str, int]:
         eventually("backups work", lambda: shown("BackupReady").get("reason") == "BackedUp", 150)
-        status = workload.get("kvcluster", "app-etcd")["status"]["backup"]
-        return status["location"], status["earliestTime"]
+        status = workload.get("kvcluster", "kept-etcd")["status"]["backup"]
+        return status["location"], status["earliestRevision"]
 
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     workload.apply(
         {
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
-            "metadata": {"name": "app-backups"},
+            "metadata": {"name": "kept-backups"},
             "spec": claim,
         }
     )
     backup = {"continuous": True, "target": {"pvc": {"claimName": "{{ .Release.Name }}-backups"}}}
-    install = ("install", "app", parent, f"--set-json=etcd.backup={json.dumps(backup)}")
+    install = ("install", "kept", parent, f"--set-json=etcd.backup={json.dumps(backup)}")
     helm(workload, *install)
-    assert kvctl(workload, "put", "/shop/a", "kept") == "OK"
+    assert kvctl(workload, "kept-shop", "put", "/shop/a", "kept") == "OK"
     before = backups()
 
-    helm(workload, "uninstall", "app", "--wait", "--timeout=120s")
-    workload.kubectl("wait", "pod/app-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
+    helm(workload, "uninstall", "kept", "--wait", "--timeout=120s")
+    workload.kubectl("wait", "pod/kept-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
     helm(workload, *install)
     eventually(
         "the cluster asks about the volumes", lambda: shown("Ready").get("reason") == "ForeignVolume", 90
@@ -125,7 +125,7 @@ def test_data_and_backups_outlive_an_uninstall(workload: Kubernetes, parent: Pat
         tuple(shlex.split(re.search(r"(kubectl annotate .*?)\. ", shown("Ready")["message"])[1])),
         timeout_s=60,
     )
-    assert kvctl(workload, "get", "/shop/a", "--print-value-only") == "kept"
+    assert kvctl(workload, "kept-shop", "get", "/shop/a", "--print-value-only") == "kept"
     assert backups() == before
 
 
