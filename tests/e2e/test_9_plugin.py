@@ -250,7 +250,7 @@ def test_a_member_is_replaced(kv: Plugin, vault: Cluster, timeline: Timeline):
 @pytest.mark.nightly
 def test_a_cluster_hibernates_and_wakes(kv: Plugin, vault: Cluster, timeline: Timeline):
     kv("put", "sleep", "kept", *VAULT)
-    settings = [f"{name}={kv.environment[name]}" for name in ("PATH", "KUBECONFIG")]
+    settings = [f"{name}={kv.environment[name]}" for name in ("PATH", "KUBECONFIG", "KUBECACHEDIR")]
     command = ["env", *settings, "kubectl", "kv", "hibernate", "vault"]
     with timeline.step("kubectl kv hibernate"), in_terminal(command) as terminal:
         wait_until(lambda: "type the cluster's name" in terminal.text, what="it asks")
