@@ -41,4 +41,6 @@ class Schedule:
         After missed runs that is in the past, and the run that makes up for them moves it into the future.
         """
         last = datetime.fromtimestamp(last_ms // 1000, self._zone)
-        return int(next(CronSim(self._expression, last)).timestamp()) * 1000
+        # In the hour that is repeated when summer time ends, cronsim may name a time in the first one.
+        times_ms = (int(due.timestamp()) * 1000 for due in CronSim(self._expression, last))
+        return next(due_ms for due_ms in times_ms if due_ms > last_ms)

@@ -128,6 +128,13 @@ def test_a_schedule_follows_its_time_zone_into_summer_time() -> None:
     assert Schedule("0 3 * * *", "Europe/Berlin").due_ms(int(last) * 1000 + 5) == due * 1000
 
 
+def test_a_snapshot_in_the_repeated_hour_of_autumn_makes_no_other_one_due() -> None:
+    last, due = (
+        datetime.fromisoformat(text).timestamp() for text in ("2026-10-25T01:10Z", "2026-10-26T01:30Z")
+    )
+    assert Schedule("30 2 * * *", "Europe/Berlin").due_ms(int(last) * 1000) == due * 1000
+
+
 @pytest.mark.parametrize(
     ("expression", "zone"), [("daily", "UTC"), ("0 0 31 2 *", "UTC"), ("* * * * *", "Mars")]
 )
