@@ -7,6 +7,7 @@ import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from itertools import islice
 from typing import Final, NamedTuple
 
 from kvnode.backup.changes import Change, Hash, decode_changes
@@ -49,6 +50,10 @@ class Archive:
     def catalog(self, cluster_id: int | None = None) -> Catalog:
         """List the archive.  A writer gives its ``cluster_id``, which must be the archive's."""
         catalog = Catalog(self.store.scan())
+        if any(window.lacks_files for window in islice(catalog.windows(), 1)):
+            # Of the files that are added while a folder is listed, any may be left out.  The second listing
+            # has all up to the first one's end.
+            catalog = Catalog(self.store.scan()).until(catalog.segments[-1].number)
         if cluster_id is not None and catalog.cluster_id not in (None, cluster_id):
             raise ForeignArchiveError(
                 f"{self.store} has the backups of cluster {catalog.cluster_id:x}, and this is cluster"
@@ -135,6 +140,20 @@ class Archive:
         else:
             for _ in self._stored(file, self.manifest(file), None):
                 pass
+
+    def problem_of(self, snapshot: Snapshot, *, tries_key: bool) -> str:
+        """Return why a snapshot can't be used, if that shows without reading all of it.
+
+        With ``tries_key`` this reads its beginning, unless the key is a public one.
+        """
+        try:
+            if not self.store.exists(file := self.manifest(snapshot).file):
+                return f"{self.store.url(file)} does not exist"
+            if tries_key and self.can_read:
+                next(self.snapshot(snapshot), None)
+        except DamagedFileError as error:
+            return str(error)
+        return ""
 
     def _read(self, name: str) -> bytes:
         with _blaming(name):

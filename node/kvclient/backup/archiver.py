@@ -40,7 +40,8 @@ _MAX_SNAPSHOT_RETRY_S: Final = 300.0
 _MAX_RETRY_S: Final = 2.0
 _LAST_FLUSH_S: Final = 5.0
 #: The wall clock can jump, for example after a suspend, so a schedule is checked at least this often.
-_CLOCK_CHECK_S: Final = 30.0
+#: So is the newest snapshot.
+_CHECK_S: Final = 30.0
 
 
 class Archiver:
@@ -144,11 +145,13 @@ class Archiver:
     # Snapshots.
 
     async def _take_snapshots(self) -> None:
+        await self._check_snapshot(tries_key=True)
         while True:
             last = self.status.snapshot
             wait_s = self._settings.schedule.wait_s(last.time_ms if last else 0, now_ms())
             if wait_s > 0 and not self._needs_snapshot.is_set():
-                await wait_for_event(self._needs_snapshot, min(wait_s, _CLOCK_CHECK_S))
+                await wait_for_event(self._needs_snapshot, min(wait_s, _CHECK_S))
+                await self._check_snapshot(tries_key=False)
                 continue
             snapshot = await self._persist("snapshot", self._snapshot, _MAX_SNAPSHOT_RETRY_S)
             with suppress(StoreError):
@@ -157,6 +160,25 @@ class Archiver:
                 if not (future := self._waiting.pop()).done():
                     future.set_result(snapshot)
             self._upkeep.has_new_snapshot.set()
+
+    async def _check_snapshot(self, *, tries_key: bool) -> None:
+        """Ask for a snapshot if the newest is gone or has another key.  Changes are of no use without one."""
+        status = self.status
+
+        async def find_problem() -> str:
+            if (newest := status.snapshot) is None:
+                return f"{self._archive.store} has no snapshot any more"
+            return await in_thread(lambda: self._archive.problem_of(newest, tries_key=tries_key))
+
+        with suppress(StoreError):
+            if self._needs_snapshot.is_set() or not await find_problem():
+                return
+            # Another process may have replaced it.
+            status.catalog = await in_thread(self._archive.catalog)
+            status.snapshot = max(status.catalog.snapshots, default=None)
+            if problem := await find_problem():
+                logger.warning("%s; taking a new snapshot", problem)
+                self._needs_snapshot.set()
 
     async def _snapshot(self, on_progress: Progress = None) -> Snapshot:
         self._needs_snapshot.clear()

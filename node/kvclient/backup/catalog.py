@@ -1,6 +1,7 @@
 """What an archive holds, and what can be restored from it, judging by the names of its files alone."""
 
 import re
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass
@@ -108,6 +109,12 @@ class Catalog:
             [0, *(each.number for each in self.segments[-1:]), *(each.segment for each in self.snapshots)]
         )
 
+    @property
+    def without_data(self) -> list[str]:
+        """The manifests whose snapshot's file is gone."""
+        present = {each[:4] for each in self.snapshot_data}
+        return [each.name for each in self.snapshots if each[:4] not in present]
+
     def since(self, kept: Snapshot) -> "Catalog":
         """Return the files that this snapshot and the later ones need.
 
@@ -118,6 +125,12 @@ class Catalog:
         rest.snapshots = [each for each in self.snapshots if each[:2] >= kept[:2]]
         rest.snapshot_data = [each for each in self.snapshot_data if each[:2] >= kept[:2]]
         rest.segments = self.segments[max(rest._starts()[0] - 1, 0) :]
+        return rest
+
+    def until(self, number: int) -> "Catalog":
+        """Return the files without the segments that have a higher number."""
+        rest = copy(self)
+        rest.segments = self.segments[: bisect_right(self.segments, number, key=lambda each: each.number)]
         return rest
 
     def _starts(self) -> list[int]:

@@ -21,6 +21,7 @@ from kvclient.backup.errors import BackupError, DamagedFileError
 from kvclient.backup.threads import map_ahead, read_ahead
 from kvclient.offline import SnapshotFileError, restore_snapshot
 from kvclient.output.printer import RestoredSnapshot
+from kvclient.stores import WrongKeyError
 
 __all__ = ["Restored", "replayed", "restore_directory", "restore_file"]
 
@@ -97,7 +98,10 @@ def replayed(
 ) -> T:
     """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it."""
     may_list, catalog = catalog is None, catalog or archive.catalog()
+    if not catalog.snapshots:
+        raise BackupError(f"there is no backup at {archive.store}")
     damaged: dict[str, str] = {}
+    has_tried_key = False
     while True:
         try:
             window = catalog.choose(point, damaged)
@@ -111,6 +115,12 @@ def replayed(
                 catalog = listed
             else:
                 damaged[error.name] = str(error)
+            if isinstance(error.__cause__, WrongKeyError) and not has_tried_key:
+                # Or the error would name a nearest point that this key can't restore either.
+                has_tried_key = True
+                for snapshot in catalog.snapshots:
+                    if problem := archive.problem_of(snapshot, tries_key=True):
+                        damaged.setdefault(snapshot.name, problem)
         except SnapshotError as error:
             damaged[window.snapshot.name] = str(error)
         else:

@@ -199,8 +199,13 @@ def list_(archive: "Archive") -> None:
     catalog = archive.catalog()
     if not catalog.snapshots:
         raise CommandFailedError(f"there is no backup at {archive.store}")
+    lost = catalog.without_data
+    for name in lost:
+        click.echo(f"Warning: the snapshot of {archive.store.url(name)} is missing", err=True)
+    if len(lost) == len(catalog.snapshots):
+        raise CommandFailedError(f"nothing at {archive.store} can be restored")
     lines, windows = [f"Backups of cluster {catalog.cluster_id:x}"], []
-    for each in reversed(list(catalog.windows())):
+    for each in reversed(list(catalog.windows(lost))):
         first, last = time_text(each.snapshot.time_ms), time_text(each.last_time_ms)
         problem = f"  (then {each.problem})" if each.problem else ""
         lines.append(
@@ -349,6 +354,8 @@ def undelete(
     written = counts[Outcome.MISSING] + counts[Outcome.OVERWRITTEN]
     summary = f"{written} of the {len(pairs)} keys of revision {revision}"
     text = f"Put back {summary}." if applies else f"This was a dry run. --apply would put back {summary}."
+    if not written and point.revision is None and point.time_ms is None:
+        text += " That is the archive's latest state. To go back before a deletion, add --time or --revision."
     _print(text, revision=revision, keys=len(pairs), put_back=written, dry_run=not applies)
 
 

@@ -16,7 +16,7 @@ from kvclient.backup.restoring import restore_file
 from kvclient.backup.retention import Retention
 from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
-from kvclient.stores import StoreOptions, open_store
+from kvclient.stores import Key, StoreOptions, open_store
 from kvtest.archives import QUICK, archiving, back_up_and_restore, caught_up, until
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.e2e.s3 import running_s3
@@ -105,6 +105,44 @@ async def test_a_restore_goes_on_if_retention_deletes_its_snapshot(
     listings.append(archive.catalog())
     monkeypatch.setattr(archive, "catalog", iter(listings).__next__)
     assert restore_file(archive, Point(), tmp_path / "file").revision == revision
+
+
+@pytest.mark.parametrize("lost", ["*", "*.snapshot.zst"])
+async def test_a_snapshot_that_somebody_deletes_is_replaced(
+    client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lost: str
+) -> None:
+    monkeypatch.setattr("kvclient.backup.archiver._CHECK_S", 0.05)
+    async with archiving(client, archive, replace(QUICK, schedule=NEVER)) as archiver:
+        await caught_up(archiver)
+        first = archiver.status.snapshot
+        for path in list((tmp_path / "archive").glob(f"*/snapshots/{lost}")):
+            path.unlink()
+        await until(lambda: archiver.status.snapshot not in (None, first))
+        revision = (await client.put("key")).header.revision
+        await caught_up(archiver)
+    assert restore_file(archive, Point(), tmp_path / "file").revision == revision
+
+
+async def test_a_snapshot_that_another_run_has_replaced_is_not_missed(
+    client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvclient.backup.archiver._CHECK_S", 0.05)
+    async with archiving(client, archive, Settings(schedule=NEVER)) as archiver:
+        await until(lambda: archiver.status.snapshot)
+        other = await Archiver(client, archive, Settings(retention=Retention(count=1))).run_once()
+        await until(lambda: archiver.status.snapshot == other)
+    assert archive.catalog().snapshots == [other]
+
+
+async def test_a_new_key_alone_restores_the_latest_state(client: Client, tmp_path: Path) -> None:
+    store = open_store(str(tmp_path / "archive"))
+    old, new = Archive(store, Key.generate()), Archive(store, Key.generate())
+    first = await Archiver(client, old, Settings()).run_once()
+    async with archiving(client, new, replace(QUICK, schedule=NEVER)) as archiver:
+        await until(lambda: archiver.status.snapshot not in (None, first))
+        revision = (await client.put("key")).header.revision
+        await caught_up(archiver)
+    assert restore_file(new, Point(), tmp_path / "file").revision == revision
 
 
 async def test_backups_go_on_after_the_clock_was_years_ahead(

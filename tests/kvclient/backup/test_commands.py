@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from kvclient.backup.archive import Archive
 from kvclient.backup.archiver import Archiver, Settings
-from kvclient.backup.catalog import time_text
+from kvclient.backup.catalog import Point, time_text
 from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
 from kvclient.keys import prefix
@@ -103,6 +103,7 @@ def test_undelete_writes_only_when_told_to(filled: Filled) -> None:
     def values() -> list[str]:
         return call_kvctl(filled.endpoints, "get", "app/", "--prefix", "--print-value-only").text.split()
 
+    assert "add --time or --revision" in filled.kvctl("undelete", "app/a").text
     undelete = ("undelete", "app/", f"--time={filled.before_accident}")
     assert filled.kvctl(*undelete, "--values").text.splitlines() == [
         "missing     app/a first",
@@ -161,6 +162,31 @@ def test_a_damaged_snapshot_is_replaced_by_an_older_one(filled: Filled, tmp_path
     assert done.code == 0 if newest.revision == 7 else "is revision 7 at" in done.error_text
 
 
+def test_a_snapshot_whose_file_is_gone_is_not_listed(filled: Filled) -> None:
+    next(filled.folder.rglob("*.snapshot.zst.age")).unlink()
+    done = filled.kvctl("list")
+    assert (done.code, done.text) == (1, "")
+    assert ".json is missing" in done.error_text
+
+
+def test_a_file_that_was_added_during_the_listing_is_not_missing(
+    filled: Filled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive = filled.archive
+    files, segments = archive.store.list(), archive.catalog().segments
+    # Each listing overlooks one segment and has the next one.
+    fourth, sixth, seventh = (
+        next(each for each in segments if each.last >= revision) for revision in (4, 6, 7)
+    )
+    later = [each.name for each in segments if each.number > sixth.number]
+    listings = [
+        [each for each in files if each.name not in (fourth.name, *later)],
+        [each for each in files if each.name != seventh.name],
+    ]
+    monkeypatch.setattr(archive.store, "scan", iter(listings).__next__)
+    assert archive.catalog().choose(Point()).last_revision == 6
+
+
 @pytest.mark.parametrize(
     ("flag", "message"),
     [
@@ -171,6 +197,7 @@ def test_a_damaged_snapshot_is_replaced_by_an_older_one(filled: Filled, tmp_path
         ("--time=9999-12-31T23:00-12:00", "is not a time"),
         ("--time=noon", "is not a time"),
         ("--encryption-key={other}", "is encrypted with another key"),
+        ("--encryption-key={other}", "nor any other point"),
         ("--bump-revision=5", "need each other"),
     ],
 )
@@ -197,6 +224,9 @@ def test_members_that_restore_one_revision_get_one_cluster_id(filled: Filled, tm
 
 def test_mistakes_are_refused_before_any_work(filled: Filled, tmp_path: Path) -> None:
     assert "is neither a folder" in call_kvctl([], "backup", "list", "s3:/backups").error_text
+    assert (
+        f"no backup at {tmp_path}/typo" in call_kvctl([], "backup", "verify", f"{tmp_path}/typo").error_text
+    )
     (public := tmp_path / "public").write_text(str(Key.load(filled.key).recipients[0]))
     assert "needs the secret key" in filled.kvctl("run", "--verify", f"--encryption-key={public}").error_text
 
