@@ -150,8 +150,8 @@ e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that thi
 fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernetes like that of `make e2e`
 	E2E_TESTS=tests/e2e/fire tests/e2e/run
 
-bench: ## compare the speed with etcd's, in a quarter of an hour; BENCH=full: up to 1,000,000 keys, in well over an hour
-	$(MAKE) -j1 --keep-going bench-rows bench-growth
+bench: ## compare the speed with etcd's, in under 20 minutes; BENCH=full: up to 1,000,000 keys, in well over an hour
+	$(MAKE) -j1 --keep-going bench-rows bench-growth bench-backups bench-files
 
 TLS ?= also
 ROUNDS ?= $(if $(filter full,$(BENCH)),3,1)
@@ -161,6 +161,12 @@ bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with 
 bench-growth: bench-tools ## measure both with ever more keys, clients, watchers ...; SWEEPS=keys: only keys, AT=1000000: one row
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
 	  $(if $(SWEEPS),--sweeps $(SWEEPS) --keep --no-profile) $(if $(AT),--at $(AT))
+
+bench-backups: bench-tools ## measure `kvctl backup` beside etcd's snapshots; MEGABYTES=3000
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/backups.py --megabytes $(or $(MEGABYTES),$(if $(filter full,$(BENCH)),3000,500))
+
+bench-files: bench-tools ## measure moves from etcd and back by a snapshot; KEYS=1000000
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/etcd_files.py --keys $(or $(KEYS),$(if $(filter full,$(BENCH)),1000000,100000))
 
 bench-console: compiled ## measure the console in Chromium, on kvcluster and etcd; KEYS=1000000
 	@tests/need $@ go chromium
