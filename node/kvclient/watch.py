@@ -334,6 +334,8 @@ class Watcher:
 def _is_final(error: KvClientError) -> bool:
     if isinstance(error, CompactedError | WatchCanceledError):
         return True
+    if error.code is StatusCode.RESOURCE_EXHAUSTED and "larger than max" in error.text:
+        return True  # A new stream would start with the same message.
     return error.code in _FINAL and not was_refused(error.text)
 
 
