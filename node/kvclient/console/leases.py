@@ -12,6 +12,7 @@ from kvnode.status import StatusCode
 
 from kvclient.console.messages import Answers, Json, hex_id, to_wire
 from kvclient.console.store import Store
+from kvclient.console.values import MASK, is_secret
 from kvclient.errors import KvClientError, PermissionDeniedError
 
 __all__ = ["leases", "locks"]
@@ -102,12 +103,13 @@ async def locks(store: Store) -> Answers:
         if is_cut := count > _MAX_PLACES:
             queues.pop(name, None)  # Its holder may be among the keys that were not read.
             break
+        shown = MASK.encode() if is_secret(record.key, record.value) else record.value[:_SHOWN_VALUE_BYTES]
         queues[name].append(
             {
                 "key": to_wire(record.key),
                 "lease": hex_id(record.lease),
                 "since": record.create_revision,
-                "value": to_wire(record.value[:_SHOWN_VALUE_BYTES]),
+                "value": to_wire(shown),
             }
         )
     rows: list[Json] = [

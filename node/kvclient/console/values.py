@@ -10,9 +10,9 @@ import yaml
 from kvclient.console import kubernetes
 from kvclient.console.messages import Json
 
-__all__ = ["View", "as_plain_text", "is_secret", "show"]
+__all__ = ["MASK", "View", "as_plain_text", "is_secret", "show"]
 
-_MASK: Final = "••••••••"
+MASK: Final = "••••••••"
 # Browsers take seconds to lay out much more than this.
 _SHOWN_CHARACTERS: Final = 200_000
 _HEX_LINE_BYTES: Final = 16
@@ -24,6 +24,7 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
 _JSON_TOKEN: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
 _YAML_START: Final = re.compile(r"(?:#.*\n|\n)*(?:---|- |[\w.-]+:\s)")
 _SECRETS_FOLDER: Final = re.compile(rb"(?:^|/)registry/secrets/")
+_SECRET_IN_YAML: Final = re.compile(rb"""^kind: *["']?Secret["']?\s*(?:#|$)""", re.MULTILINE)
 _ENCRYPTED: Final = re.compile(rb"k8s:enc:(\w+):")
 _PRINTABLE: Final = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
 
@@ -68,7 +69,7 @@ def is_secret(key: bytes, value: bytes) -> bool:
         return b"DkindFSecret" in value
     if value.startswith(kubernetes.MAGIC):
         return b"\x12\x06Secret" in value[:64]  # the kind in the envelope, even if the rest is damaged
-    return _kind(_parsed_json(as_plain_text(value))) == "v1 Secret"
+    return bool(_SECRET_IN_YAML.search(value)) or _kind(_parsed_json(as_plain_text(value))) == "v1 Secret"
 
 
 def show(key: bytes, value: bytes, view: View) -> Json:
@@ -84,7 +85,7 @@ def show(key: bytes, value: bytes, view: View) -> Json:
     else:
         forms = ["yaml"] if text and "\n" in text and _YAML_START.match(text[:4096]) else []
     if is_masked and kind != "v1 Secret":
-        forms, data, text = ["text"], None, _MASK
+        forms, data, text = ["text"], None, MASK
     elif not is_masked:
         forms += ["hex"] if text is None else ["text", "hex"]
     form = view.form if view.form in forms else forms[0]
@@ -142,7 +143,7 @@ def _kind(data: Any) -> str:
 
 def _masked(secret: Json) -> Json:
     def hidden(part: Any) -> Any:
-        return dict.fromkeys(part, _MASK) if isinstance(part, dict) else _MASK
+        return dict.fromkeys(part, MASK) if isinstance(part, dict) else MASK
 
     harmless = ("apiVersion", "kind", "metadata", "type", "immutable")
     result = {name: part if name in harmless else hidden(part) for name, part in secret.items()}

@@ -78,6 +78,7 @@ def test_a_damaged_object_is_still_shown(position: int, damage: bytes) -> None:
         pytest.param(b"/other-prefix/x", SECRET, id="protobuf"),
         pytest.param(b"/other-prefix/x", SECRET[:-9], id="damaged"),
         pytest.param(b"/registry/secrets/a/b", b"only-a-sample", id="by its place"),
+        pytest.param(b"x", b"apiVersion: v1\r\nkind: Secret\r\nstringData: {a: only-a-sample}", id="yaml"),
         pytest.param(
             b"x",
             b'{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"applied":"only-a-sample"}}}',

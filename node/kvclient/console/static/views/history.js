@@ -30,7 +30,7 @@ function Version({ older, ...shared }) {
           ${older.map((revision) => html`<option value=${revision}>since revision ${number(revision)}</option>`)}
         </select>`}
     </div>
-    ${tab === "changes" ? html`<${Changes} ...${shared} old=${old} />` : html`<${Value} ...${shared} />`}`;
+    ${tab === "changes" ? html`<${Changes} key=${shared.reveals} ...${shared} old=${old} />` : html`<${Value} ...${shared} />`}`;
 }
 
 export function History({ revision, ...shared }) {

@@ -48,5 +48,7 @@ export function Value({ name, revision, reveals, onReveal }) {
     ${value.text
       ? html`<${Code} text=${value.text} form=${value.form} />`
       : html`<${Empty} icon="value" title="The value is empty" />`}`;
-  return html`<${Result} call=${call}>${body}<//>`;
+  // The last answer stays until the next one comes, which may be never.  Masking must not wait for that.
+  const isOutdated = !reveals && call.data?.is_secret && !call.data.is_masked;
+  return html`<${Result} call=${isOutdated ? { ...call, data: undefined } : call}>${body}<//>`;
 }
