@@ -11,6 +11,7 @@ from kvclient.console.messages import Answers, Json, from_wire, pace, to_wire
 from kvclient.console.store import Store
 from kvclient.console.tree import child_of, children
 from kvclient.console.values import is_secret
+from kvclient.keys import as_text
 
 __all__ = ["search", "usage"]
 
@@ -20,13 +21,13 @@ _LARGEST_KEYS: Final = 10
 
 
 async def search(
-    store: Store, key: bytes, text: str = "", in_values: bool = False, start: bytes = b""
+    store: Store, key: bytes, text: bytes = b"", in_values: bool = False, start: bytes = b""
 ) -> Answers:
     """Find ``text`` under the prefix ``key``, in any case.  After many matches, say where to go on."""
-    wanted = text.casefold()
+    wanted = as_text(text).casefold()
 
     def has_text(data: bytes) -> bool:
-        return wanted in data.decode(errors="replace").casefold()
+        return wanted in as_text(data).casefold()
 
     found: list[str] = []
     scanned, total, is_due = 0, await store.count(key, start), pace()

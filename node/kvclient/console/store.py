@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from os.path import commonprefix
 from typing import Final
 
 from kvnode.pb import kv_pb2, rpc_pb2
@@ -10,14 +9,16 @@ from kvnode.status import StatusCode
 
 from kvclient.client import Client
 from kvclient.errors import KvClientError
-from kvclient.keys import KeyRange, everything, prefix, prefix_end
+from kvclient.keys import KeyRange, everything, prefix
 
 __all__ = ["NO_END", "Cursor", "Store", "merged"]
 
 #: The end of a range without an upper bound.
 NO_END: Final = b"\x00"
 # A request whose range has more keys than this makes the next range narrower.
-_WIDE_KEYS: Final = 20_000
+_WIDE_KEYS: Final = 5000
+# Only so many bytes of a key place a window, which bounds the requests that widen it again.
+_WINDOW_BYTES: Final = 256
 _PAGE_BYTES: Final = 2 << 20
 _FIRST_PAGE_KEYS: Final = 16
 # Sizes are unknown before a page is read, so this bounds what a run of large values costs the member.
@@ -78,16 +79,7 @@ class Store:
     ) -> AsyncIterator[Sequence[kv_pb2.KeyValue]]:
         """Yield the records of ``folder``.  Each page is current, so a compaction can't end a long scan."""
         cursor, limit = Cursor(self, folder), _FIRST_PAGE_KEYS
-        while True:
-            try:
-                page = await cursor.read(start, limit, keys_only=keys_only)
-            except KvClientError as error:
-                if error.code is not StatusCode.RESOURCE_EXHAUSTED or limit == 1:
-                    raise
-                limit = max(limit // 16, 1)  # The answer was larger than the client accepts.
-                continue
-            if page is None:
-                return
+        while page := await cursor.read(start, limit, keys_only=keys_only):
             yield page.kvs
             start = page.kvs[-1].key + b"\x00"
             fitting = _PAGE_BYTES * len(page.kvs) // page.ByteSize()
@@ -98,37 +90,63 @@ class Cursor:
     """Reads forward through a folder.
 
     etcd counts all keys of a range, whatever the limit.  Asking for the rest of a large folder at each step
-    would therefore take quadratic time.  So a request covers only the keys that share their first ``_depth``
-    bytes with its start.  The depth grows after a crowded range, and shrinks after empty ones.
+    would therefore take quadratic time.  So keys are taken as binary fractions, and a request covers a window
+    of ``2 ** -_bits``.  After a crowded window, the next is only as wide as the last step was long.  It grows
+    slowly while it has too few keys, because a leap would cover the rest of the folder again.
     """
 
     def __init__(self, store: Store, folder: bytes) -> None:
         self._store = store
         self._folder = folder
-        self._depth = 0
-        self._crowded_start: bytes | None = None
+        self._bits = 0
         # After one linearizable read, the member is up to date.
         self._is_serializable = not store.has_quorum
 
     async def read(self, start: bytes, limit: int, *, keys_only: bool = True) -> rpc_pb2.RangeResponse | None:
         """Return up to ``limit`` records from ``start`` on, but at least one; None if there is none."""
-        if self._crowded_start is not None:
-            shared = len(commonprefix([self._crowded_start, start]))  # noqa: RUF071 - keys, not paths
-            self._depth = max(self._depth + 1, shared)
-        misses = 0
+        origin, misses = max(start, self._folder), 0
         while parts := self._store.ranges(self._folder, start):
             start = parts[0].key
-            end = _first_end(prefix_end(start[: self._depth]), parts[0].range_end)
-            page = await self._store.client.range(
-                KeyRange(start, end), limit=limit, keys_only=keys_only, is_serializable=self._is_serializable
-            )
-            self._is_serializable = True
+            end = _first_end(_window_end(start, self._bits), parts[0].range_end)
+            page = await self._range(KeyRange(start, end), limit, keys_only)
+            if page.count > _WIDE_KEYS:
+                self._bits = _bits_between(origin, page.kvs[-1].key)
+            elif not page.more:
+                misses += 1
+                self._bits = max(self._bits - 1 - misses // 4, 0)
             if page.kvs:
-                self._crowded_start = page.kvs[0].key if page.count > _WIDE_KEYS else None
                 return page
             if end == NO_END:
                 break
             start = end
-            self._depth = max(self._depth - (1 << misses) // 2, 0)
-            misses += 1
         return None
+
+    async def _range(self, keys: KeyRange, limit: int, keys_only: bool) -> rpc_pb2.RangeResponse:
+        while True:
+            try:
+                page = await self._store.client.range(
+                    keys, limit=limit, keys_only=keys_only, is_serializable=self._is_serializable
+                )
+            except KvClientError as error:
+                if error.code is not StatusCode.RESOURCE_EXHAUSTED or limit == 1:
+                    raise
+                limit = max(limit // 16, 1)  # The answer was larger than the client accepts.
+            else:
+                self._is_serializable = True
+                return page
+
+
+def _number(key: bytes, size: int) -> int:
+    return int.from_bytes(key[:size].ljust(size, b"\x00"))
+
+
+def _bits_between(first: bytes, last: bytes) -> int:
+    """Return the bits of the narrowest window that reaches from ``first`` to ``last``."""
+    size = min(max(len(first), len(last)), _WINDOW_BYTES)
+    return 8 * size - (_number(last, size) - _number(first, size)).bit_length()
+
+
+def _window_end(start: bytes, bits: int) -> bytes:
+    size = -(-bits // 8)
+    end = _number(start, size) + (1 << 8 * size - bits)
+    return NO_END if end >> 8 * size else end.to_bytes(size)

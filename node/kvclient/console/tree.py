@@ -3,14 +3,16 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, aclosing
 from itertools import groupby
 from typing import Final
 
 from kvnode.pb import kv_pb2
+from kvnode.status import StatusCode
 
 from kvclient.console.messages import Answers, Json, from_wire, pace, to_wire
 from kvclient.console.store import Cursor, Store
+from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import prefix_end
 from kvclient.watch import Watcher
 
@@ -48,13 +50,14 @@ async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100)
     room, following = min(max(limit, 1), _MAX_ROWS), None
     uncounted: list[str] = []
     found: list[Json] = []
-    is_due = pace()
+    total, is_due = 0, pace()
     async for rows in children(store, key, start):
         found += rows[:room]
         if is_due():
             yield {"rows": found}
             found = []
         uncounted += [row["key"] for row in rows[:room] if row["count"] is None]
+        total += sum(row["count"] or 0 for row in rows[:room])
         if len(rows) > room:
             following = rows[room]["key"]
             break
@@ -63,15 +66,36 @@ async def folder(store: Store, key: bytes, start: bytes = b"", limit: int = 100)
     counts: list[tuple[str, int]] = []
     for name in uncounted:
         counts.append((name, await store.count(from_wire(name))))
+        total += counts[-1][1]
         if is_due() or name == uncounted[-1]:
             yield {"counts": counts}
             counts = []
     if not key:
-        yield {"total": await store.count(key)}
+        # etcd walks all keys to count them.
+        yield {"total": await store.count(key) if start or following else total}
 
 
 async def changes(store: Store) -> Answers:
-    """Answer once the watch has started, then a few times a second with the latest changes."""
+    """Answer once the watch has started, then a few times a second with the latest changes.
+
+    If the next changes can't be had, the watch starts again and reports a gap.
+    """
+    while True:
+        has_started = False
+        try:
+            async with aclosing(_watched(store)) as reports:
+                async for report in reports:
+                    has_started = True
+                    yield report
+            return
+        except KvClientError as error:
+            # The deletion of a large folder is one message, which may be larger than the client accepts.
+            is_gap = isinstance(error, CompactedError) or error.code is StatusCode.RESOURCE_EXHAUSTED
+            if not (has_started and is_gap):
+                raise
+
+
+async def _watched(store: Store) -> Answers:
     latest: deque[Json] = deque(maxlen=_MAX_CHANGES)
 
     async def collect(watcher: Watcher) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
@@ -79,16 +80,54 @@ async def test_listings_and_scans_miss_no_key_of_any_shape(
         for folder in (b"", b"/", b"\xff/"):
             entries = Counter(tree.child_of(folder, key) for key in allowed if key.startswith(folder))
             assert await listed(store, folder, 9) == [(*entry, count) for entry, count in entries.items()]
+        for limit in (2, 1000):
+            assert await last(tree.folder(store, b"", limit=limit)) == {"total": len(allowed)}
+
+
+async def test_a_listing_does_not_count_the_rest_of_the_folder_at_each_step(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The count in an answer is the number of keys that etcd has walked for it."""
+    monkeypatch.setattr(store_module, "_WIDE_KEYS", 4)
+    monkeypatch.setattr(tree, "_PAGE_KEYS", 4)
+    names = [uuid.uuid5(uuid.NAMESPACE_OID, str(number)) for number in range(60)]
+    await put_all(store.client, {f"/{name}/{each}".encode(): b"" for name in names for each in range(8)})
+    counts, real = [], Client.range
+
+    async def counting(*arguments: object, **options: object) -> object:
+        counts.append((page := await real(*arguments, **options)).count)
+        return page
+
+    monkeypatch.setattr(Client, "range", counting)
+    assert sum([len(rows) async for rows in tree.children(store, b"/")]) == 60
+    assert sum(counts) < 10 * 480
+    assert len(counts) < 5 * 60
+
+
+async def test_the_tree_outlasts_answers_that_are_too_large(store: Store, cluster: ClusterProcesses) -> None:
+    keys = [b"long/%d" % number + bytes(30_000) for number in range(4)]
+    await put_all(store.client, dict.fromkeys(keys, b""))
+    small = ConnectionOptions(max_receive_bytes=100_000, dial_timeout_s=60)
+    async with Client(cluster.endpoints, timeout_s=60, connecting=small) as client:
+        assert [key for key, *_ in await listed(Store(client), b"long/")] == keys
+        async with asyncio.timeout(60), aclosing(tree.changes(Store(client))) as changes:
+            await anext(changes)
+            await store.client.delete(prefix("long/"))
+            assert (await anext(changes))["has_gap"]
+            await store.client.put("later", "")
+            assert [each["key"] for each in (await anext(changes))["changes"]] == ["later"]
 
 
 async def test_a_search_goes_on_where_it_has_stopped_and_spares_secrets(store: Store) -> None:
     values = {b"k/%03d" % number: "Straße".encode() for number in range(230)}
     await put_all(store.client, values | {b"/registry/secrets/a/b": "Straße".encode()})
-    first = await last(scans.search(store, b"", "STRASSE", in_values=True))
-    second = await last(scans.search(store, b"", "STRASSE", in_values=True, start=from_wire(first["next"])))
+    first = await last(scans.search(store, b"", b"STRASSE", in_values=True))
+    second = await last(scans.search(store, b"", b"STRASSE", in_values=True, start=from_wire(first["next"])))
     assert first["keys"] + second["keys"] == [key.decode() for key in values]
     assert "next" not in second
-    assert (await last(scans.search(store, b"", "strasse")))["keys"] == []
+    assert (await last(scans.search(store, b"", b"strasse")))["keys"] == []
+    await put_all(store.client, {b"\xfe": b"", b"\xff": b""})
+    assert (await last(scans.search(store, b"", b"\xff")))["keys"] == ["\xff"]
 
 
 async def test_the_bytes_of_a_secret_must_be_asked_for(store: Store) -> None:
@@ -154,10 +193,11 @@ async def test_locks_are_in_order_of_arrival_with_exact_ids(
     ids = [2**63 - 1 - asked_leases, 2**53 + 1 + asked_leases]
     for lease_id in ids:
         await store.client.lease.grant(7_000_000, lease_id=lease_id)
-        await store.client.put(f"jobs/daily/{lease_id:x}", "", lease_id=lease_id)
+        await store.client.put(f"jobs/daily/{lease_id:x}", "kind: Secret\ndata: hidden", lease_id=lease_id)
         await store.client.put(f"plain/{lease_id}", "", lease_id=lease_id)
     (lock,) = (await last(leases.locks(store)))["locks"]
     assert (lock["name"], [int(place["lease"], 16) for place in lock["queue"]]) == ("jobs/daily", ids)
+    assert "hidden" not in str(lock)
     (lease,) = (await last(leases.leases(store, text=f"{ids[1]:016x}")))["leases"]
     assert (lease["granted_s"], lease["count"]) == (7_000_000, 2)
 

@@ -30,7 +30,7 @@ export function SearchForm({ folder, onSearch }) {
   const submit = (event) => {
     event.preventDefault();
     const key = isInFolder ? folder : "";
-    if (text) onSearch(mode === "prefix" ? { key: key + toKey(text) } : { key, text, in_values: mode === "values" });
+    if (text) onSearch(mode === "prefix" ? { key: key + toKey(text) } : { key, text: toKey(text), in_values: mode === "values" });
   };
   return html`
     <form role="search" onSubmit=${submit}>

@@ -8,6 +8,8 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../preact.js
 const PAGE_ROWS = 100;
 const MAX_ROWS = 1000;
 const REFRESH_MS = 300;
+// An only subfolder opens by itself, but a key may have thousands of slashes.
+const OPENED_LEVELS = 8;
 
 function withAnswer(before = { rows: [], counts: new Map() }, { rows = [], counts = [], ...rest }) {
   for (const [key, count] of counts) before.counts.set(key, count);
@@ -67,7 +69,7 @@ function Folder({ folder, level, tree }) {
   const { rows = [], counts, next, total } = call.data ?? {};
   const onlyFolder = next === null && rows.length === 1 && rows[0].is_folder ? rows[0].key : null;
   useEffect(() => {
-    if (onlyFolder) tree.setOpen(onlyFolder, true);
+    if (onlyFolder && level <= OPENED_LEVELS) tree.setOpen(onlyFolder, true);
   }, [onlyFolder]);
 
   const more = () => setPage(page.limit < MAX_ROWS ? { ...page, limit: page.limit + PAGE_ROWS } : { start: next, limit: PAGE_ROWS });
