@@ -7,7 +7,7 @@ from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 
 #: These run on etcd by default, and the other tests only nightly.
-ALWAYS_ON_ETCD = ("test_keys_are_browsed", "test_an_edit_shows", "test_listings_and_scans")
+ALWAYS_ON_ETCD = ("test_listings_and_scans", "test_a_write_needs", "test_the_tree_outlasts")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

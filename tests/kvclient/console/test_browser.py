@@ -184,6 +184,15 @@ def test_markup_stays_text(page: Page, kv: Client) -> None:
 
 
 @pytest.mark.nightly
+def test_a_key_with_many_slashes_opens_only_a_few_folders(page: Page, kv: Client) -> None:
+    kv.put("deep" + "/" * 5000, "")
+    go(page, "keys", "deep//")
+    expect(item(page, "deep" + "/" * 9)).to_have_attribute("aria-expanded", "false")
+    expect(item(page, "deep" + "/" * 9).locator(".count")).to_have_text("1")
+    assert item(page, "deep" + "/" * 10).count() == 0
+
+
+@pytest.mark.nightly
 def test_a_binary_key_is_edited_and_downloaded(page: Page, kv: Client) -> None:
     binary = b"odd/\xfd\x00\xc3\xa9"
     kv.put(binary, b"\xff\r\n")
@@ -214,6 +223,10 @@ def test_a_pod_is_decoded_and_a_secret_is_masked(page: Page, kv: Client) -> None
     expect(page.get_by_label("New value")).to_have_value(re.compile("aGlkZGVu"))
     button(page, "Cancel").click()
     expect(region(page, "Value")).to_contain_text("password: aGlkZGVu")
+    # The data is gone before the server can answer.
+    masks = "async button => { button.click(); await null; return document.body.textContent }"
+    assert "aGlkZGVu" not in button(page, "Mask").evaluate(masks)
+    expect(region(page, "Value")).to_contain_text("password: ••••")
 
 
 @pytest.mark.nightly
@@ -269,6 +282,7 @@ def test_keys_can_be_read_without_a_quorum(page: Page, cluster: ClusterProcesses
     kv.get("any")  # A write on the old connection would have an unknown result.
 
 
+@pytest.mark.nightly
 def test_a_page_needs_the_token_and_the_console_s_own_origin(browser: Browser, console: Console) -> None:
     opens = """address => new Promise(resolve => {
         const socket = new WebSocket(address);

@@ -71,7 +71,8 @@ async def test_a_stopped_call_sends_nothing_more(console: Console, client: Clien
             await client.put(space, "")
 
 
-@pytest.mark.parametrize("login", ["password", pytest.param("certificate", marks=pytest.mark.nightly)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("login", ["password", "certificate"])
 async def test_the_console_works_as_its_user_over_tls(tmp_path: Path, login: str) -> None:
     authority = TestAuthority(tmp_path / "tls")
     files, ann = authority.issue("root"), authority.issue("ann")
