@@ -42,24 +42,27 @@ nav:
       - Differences from etcd: docs/differences.md
   - Guides:
       - Write an application: docs/guides/applications.md
-      - Install and upgrade: docs/guides/install-and-upgrade.md
-      - kubectl kv: docs/guides/kubectl-kv.md
-      - Back up and restore: docs/guides/back-up-and-restore.md
-      - Scheduled backups: docs/guides/scheduled-backups.md
-      - Continuous backups: docs/guides/continuous-backups.md
-      - From etcd and back: docs/guides/from-etcd-and-back.md
-      - Move from a running etcd: docs/guides/move-from-a-running-etcd.md
-      - Follow and take over: docs/guides/follow-and-take-over.md
-      - TLS: docs/guides/tls-and-users.md
-      - Users: docs/guides/users.md
-      - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md
-      - Network policies: docs/guides/network-policies.md
-      - A chart for a cluster: docs/guides/chart-for-a-cluster.md
       - The console: docs/guides/console.md
-      - Monitor: docs/guides/monitor.md
-      - Runbook for alerts: docs/guides/runbook.md
-      - Solve problems: docs/guides/solve-problems.md
       - Run members without Kubernetes: docs/guides/run-members.md
+      - On Kubernetes:
+          - Install and upgrade: docs/guides/install-and-upgrade.md
+          - kubectl kv: docs/guides/kubectl-kv.md
+          - TLS: docs/guides/tls-and-users.md
+          - Users: docs/guides/users.md
+          - Defaults, pods and access from outside: docs/guides/defaults-and-reach.md
+          - Network policies: docs/guides/network-policies.md
+          - A chart for a cluster: docs/guides/chart-for-a-cluster.md
+          - Monitor: docs/guides/monitor.md
+          - Runbook for alerts: docs/guides/runbook.md
+          - Solve problems: docs/guides/solve-problems.md
+      - Backups:
+          - Back up and restore: docs/guides/back-up-and-restore.md
+          - Scheduled backups: docs/guides/scheduled-backups.md
+          - Continuous backups: docs/guides/continuous-backups.md
+      - Moves and standbys:
+          - From etcd and back: docs/guides/from-etcd-and-back.md
+          - Move from a running etcd: docs/guides/move-from-a-running-etcd.md
+          - Follow and take over: docs/guides/follow-and-take-over.md
   - Reference:
       - kvctl: docs/reference/kvctl.md
       - Flags of kvnode: docs/reference/kvnode-flags.md
