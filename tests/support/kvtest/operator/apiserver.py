@@ -238,4 +238,7 @@ def _wait_until_ready(api: ApiServer, processes: "list[subprocess.Popen[bytes]]"
                     return
         time.sleep(0.1)
     tail = log.read_text(errors="replace")[-3000:]
+    with contextlib.suppress(OSError, ssl.SSLError):
+        checks = api.request("GET", "/readyz")[1].get("message", "").splitlines()
+        tail += "\n".join(one for one in checks if one.startswith("[-]"))
     raise RuntimeError(f"kube-apiserver did not come up:\n{tail}")
