@@ -75,6 +75,7 @@ def check_console(programs: Path) -> None:
         wait_until(lambda: subprocess.call([*kvctl, "put", "a", "b"]) == 0, what="a write", timeout_s=200)
         with running(*kvctl, "ui") as console:
             address = console.stdout.readline().strip()
+            assert address.startswith("http://127.0.0.1:")
             served = {address: STATIC / "index.html"}
             for file in (*STATIC.rglob("*.js"), *STATIC.rglob("*.css")):
                 served[urllib.parse.urljoin(address, f"/static/{file.relative_to(STATIC)}")] = file
@@ -89,6 +90,9 @@ def check_plugin(programs: Path, kubeconfig: str) -> None:
     done = subprocess.run(["kubectl", "kv", "status", "demo"], env=settings, capture_output=True, text=True)
     assert "demo" in done.stdout, done.stderr
     assert "Traceback" not in done.stderr
+    # Each command's module is imported only when it is used.
+    for command in ("ui", "backup", "report", "snapshot"):
+        run(programs / "kubectl-kv", command, "--help")
 
 
 @pytest.mark.parametrize("tag", ["py3-none-any", "cp*manylinux*"], ids=["portable", "compiled"])
