@@ -51,7 +51,8 @@ def build_plugin(release: Release) -> None:
     run(folder / "kubectl-kv", "--help")
     shutil.copy(ROOT / "LICENSE", folder)
     # krew refuses an archive with links.
-    with tarfile.open(release.plugin_archive(own_architecture()), "w:gz", dereference=True) as archive:
+    target = release.plugin_archive(own_architecture())
+    with tarfile.open(target, "w:gz", compresslevel=6, dereference=True) as archive:
         for path in sorted(folder.iterdir()):
             archive.add(path, path.name)
 
@@ -75,8 +76,8 @@ def write_krew_manifest(release: Release) -> None:
     spec = {
         "version": f"v{release.version}",
         "shortDescription": "Inspect and operate kvcluster stores",
-        "description": "Shows the health of a KVCluster, reads and writes its keys, opens its console,\n"
-        "and backs it up, restores it and repairs it.\n",
+        "description": "Shows the health of a KVCluster, reads and writes its keys, opens its console, "
+        "and backs it up, restores it and repairs it.",
         "platforms": platforms,
     }
     manifest = {
