@@ -1,6 +1,7 @@
 """Restoring a snapshot as a member of a new cluster."""
 
 import json
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -213,6 +214,24 @@ def test_a_damaged_snapshot_creates_nothing(snapshot: Path, tmp_path: Path, at: 
     with pytest.raises(SnapshotError):
         restored(snapshot, tmp_path / "data")
     assert not (tmp_path / "data").exists()
+
+
+def test_no_member_starts_on_what_a_killed_restore_leaves(
+    snapshot: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load = LevelDbEngine.load
+
+    def copy_and_load(engine: LevelDbEngine, records: Any) -> None:
+        shutil.copytree(tmp_path / "data", tmp_path / "killed", dirs_exist_ok=True)
+        load(engine, records)
+
+    monkeypatch.setattr(LevelDbEngine, "load", copy_and_load)
+    restored(snapshot, tmp_path / "data")
+    with (
+        DataDirectory(tmp_path / "killed", DiskEngines()) as directory,
+        pytest.raises(StorageError, match="a restore into it was interrupted"),
+    ):
+        directory.check()
 
 
 def test_a_restore_that_fails_half_way_leaves_the_target_as_it_was(snapshot: Path, tmp_path: Path) -> None:

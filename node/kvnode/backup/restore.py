@@ -164,9 +164,11 @@ def _make(
     with DataDirectory(target, engines, wal_dir=wal_dir) as directory:
         _refuse_used(target, wal_dir)  # again: a member may have run while the snapshot was checked
         try:
+            directory.begin_restore()
             with closing(directory.create(identity, genesis(voters), fill)) as opened:
                 if ClusterLevel(opened.state_engine).level:
                     directory.shut_out_level_0()
+            directory.end_restore()
         except BaseException:
             directory.delete_databases()
             for folder, kept in before.items():

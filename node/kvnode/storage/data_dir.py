@@ -5,6 +5,7 @@ Layout::
     lock                 held by flock while a process uses the directory
     identity.json        cluster and member ID; written last, so its presence means that all is complete
     removed              tombstone: the cluster removed this member
+    restoring            a restore has begun, and not ended
     founded              when this member was created, or the last --force-new-cluster-time that it obeyed
     crash-report         empty unless the last run died of a signal; see ``crashes``
     log/                 a write-ahead log: the Raft log, and the name of its state generation
@@ -74,6 +75,7 @@ _LOCK: Final = "lock"
 _FOUNDED: Final = "founded"
 _IDENTITY: Final = "identity.json"
 _REMOVED: Final = "removed"
+_RESTORING: Final = "restoring"
 _LOG: Final = "log"
 _STATE_PREFIX: Final = "state-"
 _STATE_PATTERN: Final = re.compile(r"state-([1-9][0-9]*)")
@@ -104,7 +106,7 @@ class DataDirectoryLostError(DataDirectoryError):
 
 
 class DataDirectoryDamagedError(DataDirectoryError):
-    """The identity can't be read."""
+    """The identity can't be read, or the data are incomplete."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -216,8 +218,12 @@ class DataDirectory:
             DataDirectoryRemovedError: The member was removed.
             DataDirectoryForeignError: It holds the data of etcd.
             DataDirectoryLostError: The log or the state is missing.
-            DataDirectoryDamagedError: The identity can't be read.
+            DataDirectoryDamagedError: The identity can't be read, or a restore was interrupted.
         """
+        if (self.path / _RESTORING).exists():
+            raise DataDirectoryDamagedError(
+                str(self.path), "a restore into it was interrupted; delete it, and restore again"
+            )
         identity = self.identity()
         if (self.path / _REMOVED).exists():
             whose = f"{identity}" if identity else "the member"
@@ -235,6 +241,14 @@ class DataDirectory:
     def mark_removed(self) -> None:
         """Mark the directory as that of a removed member, so that no process uses it again."""
         write_file(self.path / _REMOVED, b"removed from the cluster\n")
+
+    def begin_restore(self) -> None:
+        """Keep members out until ``end_restore``.  They take half a restore for a failed first start."""
+        write_file(self.path / _RESTORING, b"a restore has begun, and not ended\n")
+
+    def end_restore(self) -> None:
+        (self.path / _RESTORING).unlink()
+        sync_directory(self.path)
 
     # Databases.
 
