@@ -10,13 +10,13 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvnode.backup.changes import Change, decode_changes
+from kvnode.backup.changes import Change, Kind, decode_changes
 from kvnode.backup.replay import Replay
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.errors import SnapshotError
 
 from kvclient.backup.archive import Archive, Progress
-from kvclient.backup.catalog import Catalog, Point, Window
+from kvclient.backup.catalog import Catalog, Point, Window, time_text
 from kvclient.backup.errors import BackupError, DamagedFileError
 from kvclient.backup.threads import map_ahead, read_ahead
 from kvclient.offline import SnapshotFileError, restore_snapshot
@@ -30,6 +30,8 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _READ_BYTES: Final = 1 << 20
+#: A running archiver records its progress much more often, even if nothing is written.
+_PAUSE_MS: Final = 60_000
 
 
 class Restored(NamedTuple):
@@ -143,10 +145,13 @@ def _replay(
 
     # The replay reads the changes twice, so they are downloaded first.
     with tempfile.TemporaryFile(dir=scratch) as spool:
-        segments = window.segments_to(point)
+        segments, seen_ms = window.segments_to(point), window.snapshot.time_ms
         downloads = map_ahead(archive.stored_segment, segments, lambda segment: segment.size_bytes)
         for segment, stored in zip(segments, downloads, strict=True):
-            spool.writelines(map(Change.encode, archive.changes(segment, stored)))
+            for change in archive.changes(segment, stored):
+                spool.write(change.encode())
+                _warn_of_pause(point, seen_ms, change)
+                seen_ms = max(seen_ms, change.time_ms)
 
         def changes() -> Iterator[Change]:
             spool.seek(0)
@@ -155,6 +160,20 @@ def _replay(
         name = archive.store.url(window.snapshot.name)
         pieces = read_ahead(archive.snapshot(window.snapshot, on_progress))
         return use(Replay(name, pieces, changes, origin=window.snapshot.name), window)
+
+
+def _warn_of_pause(point: Point, seen_ms: int, change: Change) -> None:
+    """Warn if the archiver was away at the wanted time, and found writes when it came back."""
+    if point.time_ms is None or change.kind not in (Kind.EVENTS, Kind.LEASES):
+        return
+    if seen_ms + _PAUSE_MS < point.time_ms < change.time_ms:
+        logger.warning(
+            "nothing was archived from %s to %s, so writes of that period are left out even if they came"
+            " before %s; restore by revision to get them",
+            time_text(seen_ms),
+            time_text(change.time_ms),
+            point,
+        )
 
 
 def _write_file(pieces: Iterable[bytes], path: Path) -> None:

@@ -145,6 +145,25 @@ async def test_a_new_key_alone_restores_the_latest_state(client: Client, tmp_pat
     assert restore_file(new, Point(), tmp_path / "file").revision == revision
 
 
+async def test_a_restore_warns_of_a_time_at_which_no_archiver_ran(
+    client: Client,
+    archive: Archive,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    first = await Archiver(client, archive, Settings()).run_once()
+    await client.put("key")
+    real_ns = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: real_ns() + 3600 * 10**9)
+    async with archiving(client, archive, replace(QUICK, schedule=NEVER)) as archiver:
+        await until(lambda: archiver.status.revision > first.revision)
+    for minutes, warns in ((0, False), (30, True)):
+        point = Point(time_ms=first.time_ms + minutes * 60_000)
+        assert restore_file(archive, point, tmp_path / "file").revision == first.revision
+        assert ("nothing was archived from" in caplog.text) == warns
+
+
 async def test_backups_go_on_after_the_clock_was_years_ahead(
     client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
