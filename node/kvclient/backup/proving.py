@@ -1,5 +1,6 @@
 """Proves that an archive can be restored.  All calls block."""
 
+import shutil
 import tempfile
 from itertools import chain
 from pathlib import Path
@@ -18,10 +19,11 @@ from kvclient.backup.restoring import replayed
 from kvclient.backup.threads import map_ahead
 from kvclient.offline import SnapshotFileError, hash_of
 
-__all__ = ["Proof", "prove"]
+__all__ = ["Proof", "prove", "remove_leftovers"]
 
 #: The memory that reading a snapshot from a bucket may need.
 _SNAPSHOT_BYTES: Final = 8 << 20
+_PREFIX: Final = "kvcluster-proof-"
 
 
 class Proof(NamedTuple):
@@ -52,7 +54,7 @@ def prove(
     """
     catalog = catalog or archive.catalog()
     files = _check_files(archive, catalog)
-    with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as name:
+    with tempfile.TemporaryDirectory(prefix=_PREFIX, dir=scratch) as name:
         directory = Path(name)
 
         def restore_and_hash(replay: Replay, window: Window) -> tuple[Proof, int]:
@@ -86,6 +88,12 @@ def prove(
             f" but the cluster had {proof.hash.value}"
         )
     return proof
+
+
+def remove_leftovers(scratch: Path) -> None:
+    """Delete what killed proofs have left in a directory that no other process proves in."""
+    for path in scratch.glob(f"{_PREFIX}*"):
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def _check_files(archive: Archive, catalog: Catalog) -> int:

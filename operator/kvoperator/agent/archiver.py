@@ -22,6 +22,7 @@ from kvclient.backup.archive import Archive
 from kvclient.backup.archiver import Archiver, Settings
 from kvclient.backup.catalog import Catalog
 from kvclient.backup.errors import ForeignArchiveError
+from kvclient.backup.proving import remove_leftovers
 from kvclient.backup.reader import current, now_ms
 from kvclient.backup.threads import in_thread
 from kvclient.stores import Key, StoreError, StoreOptions, open_store
@@ -97,6 +98,9 @@ class ArchiverService:
             await runner.cleanup()
 
     async def _archive(self) -> None:
+        if (scratch := self._settings.scratch) is not None:
+            # The volume outlives a killed container, and may have room for only one proof.
+            await in_thread(partial(remove_leftovers, scratch))
         number = 1
         while True:
             try:

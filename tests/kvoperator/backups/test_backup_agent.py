@@ -156,6 +156,7 @@ async def test_the_pod_s_command_backs_up_and_ends_cleanly(
             f"--request-file={pod.request_file}",
             f"--scratch={tmp_path}",
         )
+        (left_by_a_kill := tmp_path / "kvcluster-proof-1/data").mkdir(parents=True)
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", *container["command"], *container["args"], *here),
             *("--host=127.0.0.1", f"--port={pod.port}"),
@@ -168,6 +169,7 @@ async def test_the_pod_s_command_backs_up_and_ends_cleanly(
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
+    assert not left_by_a_kill.parent.exists()
     assert report.location == f"s3://backups/apps/demo/{cluster_id:x}"
     assert time_text(report.due_ms).endswith("T18:00:00.000Z")
     assert all(name.startswith(f"apps/demo/{cluster_id:x}/") for name in bucket.files)
