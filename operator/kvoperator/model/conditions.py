@@ -5,6 +5,8 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from kvoperator.model.messages import shortened
+
 __all__ = [
     "MAX_MESSAGE_LENGTH",
     "Condition",
@@ -16,7 +18,8 @@ __all__ = [
     "parse_conditions",
 ]
 
-MAX_MESSAGE_LENGTH: Final = 1024
+MAX_MESSAGE_LENGTH: Final = 8192
+"""Room for several causes with their commands and the longest names. The CRDs allow more."""
 
 
 class ConditionType(StrEnum):
@@ -132,7 +135,7 @@ def condition(
         type=kind.value,
         status=status.value,
         reason=reason.value,
-        message=message[:MAX_MESSAGE_LENGTH],
+        message=shortened(message, MAX_MESSAGE_LENGTH),
         observed_generation=generation,
     )
 

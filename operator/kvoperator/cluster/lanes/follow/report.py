@@ -27,6 +27,7 @@ from kvoperator.model.follow import (
     follower_name,
 )
 from kvoperator.model.follow import FollowReason as Reason
+from kvoperator.model.messages import shortened
 from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["FollowCondition", "Shown", "show"]
@@ -65,7 +66,7 @@ def show(context: Context, found: Found) -> Shown:
         return Shown()
     verdict = _without_report(context, old) if report is None else _judge(context, found, report)
     status = {**before} if report is None else _figures(context, report)
-    status |= {"phase": verdict.phase.value, "message": verdict.message[:MAX_MESSAGE_LENGTH]}
+    status |= {"phase": verdict.phase.value, "message": shortened(verdict.message, MAX_MESSAGE_LENGTH)}
     is_same_reason = old is None or old.reason == verdict.reason
     if is_same_reason and not _is_due(before, status, context.now_s):
         status = dict(before)
