@@ -41,10 +41,8 @@ def _follow(**params: Any) -> None:
     from kvclient.follow.follower import Follower
 
     credentials = _credentials(params["from_user"], params["from_password"])
-    found = session()
-    found.client()  # takes the user from a mounted Secret, if there is one
-    if credentials is not None and not found.user:
-        found.user, found.password = credentials.user, credentials.password  # the users are copied
+    if credentials is not None:
+        session().default_to(credentials)  # the users are copied
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     logger = logging.getLogger("kvclient.follow")

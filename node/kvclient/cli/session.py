@@ -103,6 +103,12 @@ class Session:
             raise click.UsageError(str(error)) from None
         return client
 
+    def default_to(self, credentials: "Credentials") -> None:
+        """Log in with these, unless the options or the mounted Secret name a user."""
+        self.client()
+        if not self.user and self._given is not None:
+            self._given = replace(self._given, user=credentials.user, password=credentials.password)
+
     def _access(self) -> "Access":
         from kvclient.environment import Access
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
+from kvclient.tokens import Credentials
 from kvtest.documents import blocks
 from kvtest.following import TIMEOUT_S, caught_up
 from kvtest.processes import ClusterProcesses
@@ -71,12 +72,17 @@ async def test_the_guide_moves_from_etcd_and_goes_back(start: Start, connect: Co
 
 
 async def test_the_guide_lets_a_standby_take_over(start: Start, connect: Connect) -> None:
-    old, new = start(), start(wait_for_fill="true")
-    source, target = connect(old), connect(new)
+    old, new = start(bcrypt_cost="4"), start(wait_for_fill="true")
+    root = Credentials("root", "secret")
+    source, target = connect(old, credentials=root), connect(new, credentials=root)
     await source.put("key", "1")
-    async with running(STAND_BY, old, new) as follower:
+    await source.auth.add_user("root", "secret")
+    await source.auth.grant_role("root", "root")
+    await source.auth.enable()
+    # The source's user is the follower's in the new cluster too.
+    async with running(f"{STAND_BY.strip()} --from-user root:secret", old, new) as follower:
         await caught_up(source, target)
         old.stop()
-        assert "Switched by force at revision 2" in await run(FORCE, old, new)
+        assert "Switched by force at revision 2" in await run(f"{FORCE.strip()} --user root:secret", old, new)
         assert "Switched by force" in await output_of(follower)
     assert (await target.put("key", "2")).header.revision == 3
