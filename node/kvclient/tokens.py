@@ -4,6 +4,9 @@ The cluster replicates tokens, so one token works on all members.  The client ge
 It gets a new one when a server reports that the call has no user, that the token is unknown, or that users
 and roles have changed since the token was issued.  Servers report these errors before they do anything, so
 the call may be repeated.
+
+If authentication is turned on later, a server takes a call without a token for that of the client
+certificate's user.  So a client with a password also logs in when such a call is refused.
 """
 
 import asyncio
@@ -23,6 +26,7 @@ _NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 _USER_EMPTY: Final = "etcdserver: user name is empty"
 _OLD_REVISION: Final = "etcdserver: revision of auth store is old"
 _INVALID_TOKEN: Final = "etcdserver: invalid auth token"
+_WRONG_USER: Final = ("etcdserver: user name not found", "etcdserver: permission denied")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +78,8 @@ class Tokens:
 
         ``used`` is the token of the failed call.
         """
-        if error.text not in (_USER_EMPTY, _INVALID_TOKEN, _OLD_REVISION):
+        needs_login = error.text in _WRONG_USER and not used and self._credentials is not None
+        if error.text not in (_USER_EMPTY, _INVALID_TOKEN, _OLD_REVISION) and not needs_login:
             return False
         async with self._lock:
             if self._token == used:
