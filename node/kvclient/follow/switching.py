@@ -16,6 +16,7 @@ from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType, DeleteRangeR
 from kvclient.backup.reader import current
 from kvclient.client import Client
 from kvclient.errors import CompactedError, FutureRevisionError, KvClientError
+from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.follow.feed import Feed
 from kvclient.follow.passing import FENCED, Passing
@@ -29,6 +30,8 @@ __all__ = ["Switch", "compare", "lift_fence"]
 QUICK_HASH_S: Final = 0.3
 _HASH_TIMEOUT_S: Final = 600.0
 _TRIES: Final = 3
+#: A kvcluster keeps no ID with a client's alarm.
+_NO_ID: Final = 0
 
 log = logging.getLogger(__name__)
 
@@ -58,13 +61,13 @@ class Switch:
 
     async def _switch(self, state: FollowState) -> None:
         loop, source, feed, steps = asyncio.get_running_loop(), self._source, self._feed, self._steps
-        if not state.fence_id and await _fences(source):
-            raise FollowError("the source has a CORRUPT alarm; find out why before you switch")
+        await _check_in_charge(source, state)
         await feed.sync(is_whole=True)
         compares_again = False
         if not state.skips_hash:
             took_s = await compare(source, steps.target, feed)
             compares_again = took_s is None or took_s < QUICK_HASH_S
+            await _check_in_charge(source, state)  # comparing can take minutes
         await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=state.switch_id))
         await feed.sync()
         with self._passing.paused():
@@ -84,6 +87,7 @@ class Switch:
                 if compares_again and await compare(source, steps.target, feed) is None:
                     raise FollowError("the hashes can't be compared, because the compaction marks differ")
                 await _check_fence(source, revision)
+                await _check_alarms(source, own_ids=(state.switch_id, _NO_ID))
             pause_ms = round((loop.time() - paused_s) * 1000)
             await steps.send(
                 FollowRequest(
@@ -144,6 +148,25 @@ async def _is_empty(client: Client, revision: int) -> bool:
     ).count
 
 
+async def _check_in_charge(source: Client, state: FollowState) -> None:
+    """Refuse if another cluster takes the writes.  Stopping the source wouldn't stop that one."""
+    await _check_alarms(source, own_ids=(state.fence_id, _NO_ID) if state.fence_id else ())
+    try:
+        theirs = (await control.status(source)).state
+    except FollowError:
+        return  # it can't follow
+    if theirs.phase in (FollowState.FILLING, FollowState.FOLLOWING):
+        raise FollowError(f"the source itself follows {theirs.source}; let the source take over first")
+
+
+async def _check_alarms(source: Client, own_ids: tuple[int, ...]) -> None:
+    if any(alarm.memberID not in own_ids for alarm in await _fences(source)):
+        raise FollowError(
+            "the source has a CORRUPT alarm, perhaps because another cluster has taken over from it;"
+            " find out why before you switch"
+        )
+
+
 async def _check_fence(source: Client, revision: int) -> None:
     """Try a write that would change nothing."""
     try:
@@ -163,7 +186,7 @@ async def _fences(source: Client) -> list[AlarmMember]:
 async def lift_fence(source: Client, steps: Steps, fence_id: int) -> None:
     """Let the source take writes again, after the switch `fence_id` was refused."""
     for alarm in await _fences(source):
-        if alarm.memberID in (fence_id, 0):  # a kvcluster keeps no ID with a client's alarm
+        if alarm.memberID in (fence_id, _NO_ID):
             await source.maintenance.disarm(alarm)
     await steps.send(FollowRequest(step=FollowRequest.FENCE))
     log.warning("the source takes writes again")

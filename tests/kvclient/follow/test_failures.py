@@ -158,6 +158,29 @@ async def test_a_switch_is_refused_if_the_source_still_takes_writes(start: Start
         assert (await source.get("key")).mod_revision == revision
 
 
+async def test_a_switch_is_refused_if_another_cluster_takes_the_writes(
+    start: Start, connect: Connect
+) -> None:
+    first, second, third = start("etcd"), start(), start()
+
+    class Racing(Client):
+        """A client of a source that another follower stops at the same moment."""
+
+        async def call(self, method, request, **options):  # type: ignore[no-untyped-def]
+            if method is ALARM and request.action == AlarmRequest.ACTIVATE:
+                other = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=AlarmType.CORRUPT)
+                await super().call(ALARM, other)
+            return await super().call(method, request, **options)
+
+    async with Racing(first.endpoints, timeout_s=60.0) as source, following(source, connect(second)):
+        async with following(connect(second), connect(third)):
+            with pytest.raises(FollowError, match="the source itself follows"):
+                await control.switch(connect(third))
+        with pytest.raises(FollowError, match="another cluster has taken over"):
+            await control.switch(connect(second))
+        assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [1]
+
+
 @pytest.mark.parametrize("kind", SOURCES)
 async def test_the_next_follower_undoes_or_finishes_a_switch(
     start: Start, connect: Connect, kind: str
