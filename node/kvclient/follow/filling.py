@@ -91,6 +91,10 @@ def fill_requests(
                 kept.pop(hash(key_of_record(value)), None)
             elif kept is not None:
                 kept[hash(key_of_record(value))] = key[1:]
+    users_change = Change(Kind.USERS, snapshot_revision, 0, encode_records(users))
+    if revision == 1 and users:
+        # Otherwise anybody could end the fill, and read what has arrived.
+        yield FollowRequest(step=FollowRequest.CHANGES, data=users_change.encode())
     revisions = ((main, dict(group)) for main, group in groupby(newer, _main_of))
     pieces: Iterable[tuple[int, dict[bytes, bytes]]] = revisions
     if kept is not None:
@@ -108,7 +112,7 @@ def fill_requests(
     yield FollowRequest(step=FollowRequest.FILL, data=bytes(piece))
     others = (
         (Kind.ALL_LEASES, encode_leases(ttls_s)),
-        (Kind.USERS, encode_records(users)),
+        (Kind.USERS, users_change.data),
         (Kind.COMPACTION, _NUMBER.pack(compact_revision)),
     )
     data = b"".join(Change(kind, snapshot_revision, 0, data).encode() for kind, data in others)

@@ -66,6 +66,13 @@ class Copying:
 
     # A snapshot.
 
+    def users(self, data: bytes) -> None:
+        """Take the users before the records, so that those are never unprotected."""
+        changes = _decoded(data)
+        if [change.kind for change in changes] != [Kind.USERS]:
+            raise MalformedCommandError("other changes than users during a fill")
+        self._replace_users(_users(changes[0].data))
+
     def fill(self, data: bytes) -> Steps[None]:
         """Add records.  Revisions may be missing between them, because the source has compacted them."""
         records = yield from self._checked_records(data)

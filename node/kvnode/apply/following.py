@@ -185,6 +185,8 @@ class Following:
             state.phase = FollowState.FOLLOWING
         elif request.step == FollowRequest.CHANGES and state.phase == FollowState.FOLLOWING:
             yield from copying.changes(request.data, batch)
+        elif request.step == FollowRequest.CHANGES:
+            copying.users(request.data)
         elif request.step == FollowRequest.PROMOTE:
             is_asked = state.switch_id == state.fence_id == request.switch_id != 0
             if not is_asked or request.revision != self._store.current_revision:

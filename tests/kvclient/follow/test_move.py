@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
@@ -9,9 +10,11 @@ from kvclient.errors import CompactedError, KvClientError, LeaseNotFoundError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.keys import everything, prefix
+from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 from kvclient.txn import op_delete, op_put
-from kvnode.pb.follow_pb2 import FollowState
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvtest.certificates import TestAuthority
 from kvtest.following import caught_up, contents, eventually, following
 from kvtest.processes import ClusterProcesses
 
@@ -168,6 +171,36 @@ async def test_users_are_copied_and_writes_wait_for_the_switch(
     assert (await source.get("app/key")).value == b"1"
     with pytest.raises(KvClientError, match="permission denied"):
         await ann.put("other", "1")
+
+
+async def test_users_protect_the_fill_and_the_follower_logs_in_despite_its_certificate(
+    start: Start, connect: Connect, tmp_path: Path
+) -> None:
+    files = TestAuthority(tmp_path / "pki").issue("no user")
+    tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
+    root = Credentials("root", "secret")
+    old, new = start("etcd", bcrypt_cost="4"), start(tls=files)
+    source, stranger = connect(old, credentials=root), connect(new, tls=tls)
+    await source.put("key", "1")
+    await source.auth.add_user("root", "secret")
+    await source.auth.grant_role("root", "root")
+    await source.auth.enable()
+    was_protected = []
+
+    class Watched(Client):
+        async def call(self, method, request, **options):  # type: ignore[no-untyped-def]
+            if isinstance(request, FollowRequest) and request.step == FollowRequest.FILL:
+                was_protected.append((await control.status(stranger)).is_auth_enabled)
+            return await super().call(method, request, **options)
+
+    async with (
+        Watched(new.endpoints, tls=tls, credentials=root, timeout_s=60.0) as target,
+        following(connect(old, credentials=root), target),
+    ):
+        assert set(was_protected) == {True}
+        assert (await target.get("key")).value == b"1"
+        with pytest.raises(KvClientError, match="user name not found"):
+            await control.force_switch(stranger)
 
 
 @pytest.mark.parametrize("count", [5000, pytest.param(50_000, marks=pytest.mark.nightly)])
