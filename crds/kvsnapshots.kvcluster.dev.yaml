@@ -307,7 +307,7 @@ spec:
                         description: The reason in one word, for programs.
                       message:
                         type: string
-                        maxLength: 1024
+                        maxLength: 32768
                         description: The reason in a sentence, for people.
                       observedGeneration:
                         type: integer

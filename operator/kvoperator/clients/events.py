@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from kvoperator.clients.kube import EVENTS, KubeApi
 from kvoperator.errors import KubeError
+from kvoperator.model.messages import shortened
 from kvoperator.model.status import to_timestamp
 
 __all__ = ["Event", "EventRecorder"]
@@ -59,7 +60,7 @@ class EventRecorder:
             },
             "type": "Warning" if event.is_warning else "Normal",
             "reason": event.reason,
-            "message": event.message[:_MAX_MESSAGE],
+            "message": shortened(event.message, _MAX_MESSAGE),
             "source": {"component": "kvoperator"},
             "reportingComponent": "kvcluster.dev/kvoperator",
             "reportingInstance": self._reporter,

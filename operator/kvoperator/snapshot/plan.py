@@ -13,6 +13,7 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.model.conditions import ConditionStatus, condition, merge_conditions, parse_conditions
 from kvoperator.model.conditions import ConditionType as _ClusterConditionType
 from kvoperator.model.job import ObservedJob
+from kvoperator.model.messages import shortened
 from kvoperator.model.names import snapshot_job_name
 from kvoperator.model.reading import Reader
 from kvoperator.model.snapshot import Artifact, SnapshotPhase, SnapshotSpec
@@ -164,7 +165,7 @@ def _status(
         ],
     }
     if message:
-        status["message"] = message[:_MAX_MESSAGE]
+        status["message"] = shortened(message, _MAX_MESSAGE)
     if observed.job is not None or before.has("job"):
         status["job"] = snapshot_job_name(observed.name)
         # Programs for v1alpha1 read startedAt and completedAt.

@@ -11,6 +11,7 @@ from kvoperator.model.backup import BACKUP_CONDITION
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import FollowReason
 from kvoperator.model.inspection import CertificateCondition
+from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ExitCode, ObservedPod
 from kvoperator.model.status import from_timestamp
 
@@ -94,7 +95,7 @@ def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]
 def _with_message(ready: Condition, cause: str) -> Condition:
     if cause.split(": ", 1)[-1] in ready.message:
         return ready
-    return replace(ready, message=f"{cause}; {ready.message}"[:MAX_MESSAGE_LENGTH])
+    return replace(ready, message=shortened(f"{cause}; {ready.message}", MAX_MESSAGE_LENGTH))
 
 
 def _is_lasting(context: Context, problem: Condition) -> bool:

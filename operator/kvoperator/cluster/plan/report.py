@@ -29,6 +29,7 @@ from kvoperator.model.conditions import (
     condition,
     merge_conditions,
 )
+from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, OperationType, to_timestamp
@@ -36,7 +37,7 @@ from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, Ope
 __all__ = ["report", "report_invalid", "with_refusal"]
 
 # Leaves room in a message for the advice that follows the causes.
-_MAX_CAUSES_LENGTH = MAX_MESSAGE_LENGTH // 2
+_MAX_CAUSES_LENGTH = 512
 # Reasons to wait that only a person can resolve. They make the cluster Degraded.
 _BLOCKED = frozenset(
     {
@@ -171,9 +172,10 @@ def with_refusal(
     status: ClusterStatus, before: tuple[Condition, ...], message: str, now_s: float
 ) -> ClusterStatus:
     """Report that the API server refused the action last time, so that somebody looks into it."""
+    message = shortened(message, MAX_MESSAGE_LENGTH)
     refused = {ConditionType.DEGRADED.value: "True", ConditionType.READY.value: "False"}
     now = (
-        replace(one, status=refused[one.type], reason=Reason.REFUSED, message=message[:MAX_MESSAGE_LENGTH])
+        replace(one, status=refused[one.type], reason=Reason.REFUSED, message=message)
         if one.type in refused
         else one
         for one in status.conditions

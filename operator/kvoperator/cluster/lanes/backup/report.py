@@ -26,6 +26,7 @@ from kvoperator.model.backup import (
 )
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, condition
+from kvoperator.model.messages import shortened
 from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["BackupCondition", "Shown", "container_of", "report"]
@@ -132,7 +133,7 @@ def _status_of(
         status["lastProofTime"] = last_proof
     former_error = same.get("proofError") if last_proof == same.get("lastProofTime", "") else None
     if backup.proves and (error := new.errors.get(PROOF_JOB, former_error)):
-        status["proofError"] = error[:MAX_MESSAGE_LENGTH]
+        status["proofError"] = shortened(error, MAX_MESSAGE_LENGTH)
     return status
 
 
