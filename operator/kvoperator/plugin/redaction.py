@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvoperator.model import names
 from kvoperator.model.backup import ARCHIVER_CONTAINER
 from kvoperator.model.follow import FOLLOWER_CONTAINER
-from kvoperator.plugin.kubectl import Json
+from kvoperator.plugin.kubectl import Json, at
 
 __all__ = ["OWN_CONTAINERS", "REMOVED", "Redactor"]
 
@@ -60,6 +60,8 @@ class Redactor:
         """A copy of a Kubernetes object, or of the part that is in ``field``."""
         if isinstance(value, str):
             return self.text(value)
+        if field == "terminated" and "\n" in (at(value, "message") or "").strip():
+            value = {**value, "message": self.log(value["message"])}  # the end of the container's log
         if isinstance(value, list):
             return [self.data(one, field) for one in value]
         if not isinstance(value, dict):
