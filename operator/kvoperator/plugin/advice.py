@@ -1,12 +1,21 @@
 """What is wrong with a cluster, and what to do about it."""
 
 import re
+import shlex
 from typing import Final, NamedTuple
+
+import click
 
 from kvoperator.plugin.cluster import Cluster, condition_of
 from kvoperator.plugin.kubectl import Json, at
 
-__all__ = ["Problem", "for_plugin", "problems_of"]
+__all__ = ["CHOSEN_KUBERNETES", "Problem", "for_plugin", "problems_of", "with_context"]
+
+CHOSEN_KUBERNETES: Final = f"{__name__}.options"
+"""The key in click's ``meta`` of the user's --context and --kubeconfig."""
+_BEFORE_OPTIONS: Final = re.compile(
+    r"\bkubectl(?: kv(?= \w)|(?= (?:annotate|delete|describe|edit|get|logs|patch|scale) \w))"
+)
 
 _BAD_IF_TRUE: Final = ("SpecInvalid", "Paused", "Degraded")
 _NEVER_BAD: Final = ("Progressing", "Hibernated")
@@ -61,6 +70,14 @@ class Problem(NamedTuple):
 def for_plugin(message: str) -> str:
     """Leave out the operator's advice for people who don't have the plugin."""
     return re.sub(r"\. Without the plugin: kubectl annotate .*?(?=\. |; |$)", "", message)
+
+
+def with_context(message: str) -> str:
+    """Add the user's --context and --kubeconfig to commands. Another Kubernetes may have the same names."""
+    running = click.get_current_context(silent=True)
+    chosen = running.meta.get(CHOSEN_KUBERNETES, {}) if running else {}
+    options = "".join(f" {name} {shlex.quote(value)}" for name, value in chosen.items())
+    return _BEFORE_OPTIONS.sub(lambda found: found[0] + options, message)
 
 
 def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> list[Problem]:

@@ -73,7 +73,7 @@ class Cluster:
         return self.is_observed and self.holds("Ready") and not self.status("operation")
 
     def command(self, words: str) -> str:
-        """For messages: a command of the plugin that reaches the same namespace and Kubernetes."""
+        """For messages: a command of the plugin that reaches the same namespace."""
         return f"kubectl kv {words} -n {self.namespace}"
 
     def pods(self) -> dict[str, Json]:

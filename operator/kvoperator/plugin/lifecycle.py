@@ -8,6 +8,7 @@ from kvclient.cli.session import CommandFailedError
 from kvoperator.model import names
 from kvoperator.model.follow import FOLLOW_CONDITION, FollowReason, Phase, Promotion
 from kvoperator.model.upgrade import ANNOTATION_RETRY, UpgradePhase
+from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
 from kvoperator.plugin.kubectl import at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
@@ -39,7 +40,8 @@ def hibernate(name: str | None, yes: bool, patience: Patience) -> None:
         )
         cluster.patch({"spec": {"hibernated": True}})
     if patience.for_cluster(cluster, lambda now: now.is_observed and now.holds("Hibernated")):
-        click.echo(f"{cluster} is hibernated. To wake it: {cluster.command(f'wake {cluster.name}')}")
+        waking = with_context(cluster.command(f"wake {cluster.name}"))
+        click.echo(f"{cluster} is hibernated. To wake it: {waking}")
 
 
 @click.command("wake")

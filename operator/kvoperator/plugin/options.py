@@ -6,6 +6,7 @@ from typing import Any, Final
 import click
 from kvclient.cli.session import CommandFailedError
 
+from kvoperator.plugin.advice import CHOSEN_KUBERNETES
 from kvoperator.plugin.cluster import find_cluster
 from kvoperator.plugin.kubectl import CLUSTERS, USERS
 from kvoperator.plugin.session import ClusterSession
@@ -55,6 +56,8 @@ def _for_kubectl(ctx: click.Context, param: click.Parameter, value: str | tuple[
     if value:
         values = (value,) if isinstance(value, str) else value
         ctx.ensure_object(ClusterSession).kubectl.options[param.opts[-1].removeprefix("--")] = values
+    if value and param.name in ("context", "kubeconfig"):
+        ctx.meta.setdefault(CHOSEN_KUBERNETES, {})[param.opts[-1]] = value
 
 
 def _for_session(ctx: click.Context, param: click.Parameter, value: str | None) -> None:

@@ -12,7 +12,7 @@ from kvclient.cli.session import CommandFailedError
 from kvclient.cli.values import DURATION
 from kvclient.output.stdout import for_stderr
 
-from kvoperator.plugin.advice import for_plugin
+from kvoperator.plugin.advice import for_plugin, with_context
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import KubectlError
 
@@ -28,7 +28,7 @@ YES: Final = click.option(
 
 def note(text: str) -> None:
     """Only results go to standard output."""
-    click.echo(for_stderr(for_plugin(text)), err=True)
+    click.echo(for_stderr(with_context(for_plugin(text))), err=True)
 
 
 def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
@@ -73,7 +73,7 @@ class Patience:
         ``afterwards`` is for a user who stops waiting.
         """
         if not self.waits:
-            click.echo(f"Requested. {afterwards}")
+            click.echo(f"Requested. {with_context(afterwards)}")
             return False
         deadline_s, pause_s, shown = monotonic() + self.timeout_s, _FIRST_PAUSE_S, ""
         try:

@@ -1,6 +1,7 @@
 """The parts of `kubectl kv` that need no Kubernetes."""
 
 import os
+import shlex
 import stat
 import subprocess
 import sys
@@ -11,6 +12,8 @@ from pathlib import Path
 import click
 import pytest
 from kvclient.cli.app import kvctl
+from kvclient.cli.session import CommandFailedError
+from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.app import OWN_COMMANDS, plugin, run
 from kvoperator.plugin.private_files import in_memory, in_passing_folder
 from kvtest.documents import ROOT
@@ -70,6 +73,27 @@ def test_the_guide_names_every_command() -> None:
 def test_a_mistake_is_named(line: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(line.split()) != 0
     assert message in capsys.readouterr().err
+
+
+def test_an_advised_command_goes_to_the_kubernetes_that_the_user_has_named() -> None:
+    message = "kubectl is slow. To wake it: kubectl kv wake demo -n a. Or: kubectl delete pvc data -n a"
+
+    @click.command()
+    def failing() -> None:
+        raise CommandFailedError(with_context(message))  # so it passes twice
+
+    tree = plugin()
+    tree.add_command(failing, "failing")
+    for given, added in (
+        ("failing -n a", ""),
+        ("--context prod failing --kubeconfig 'a b'", " --context prod --kubeconfig 'a b'"),
+    ):
+        with pytest.raises(CommandFailedError) as failure:
+            tree.main(shlex.split(given), standalone_mode=False)
+        assert str(failure.value) == (
+            f"kubectl is slow. To wake it: kubectl kv{added} wake demo -n a. "
+            f"Or: kubectl{added} delete pvc data -n a"
+        )
 
 
 @pytest.mark.parametrize(
