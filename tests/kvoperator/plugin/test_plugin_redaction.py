@@ -27,11 +27,7 @@ def log_line(**fields: object) -> str:
         {"lifecycle": {"preStop": {"exec": {"command": ["hidden"]}}}},
         {"volumes": [{"csi": {"volumeAttributes": {"key": "hidden"}}}]},
         {"containerStatuses": [{"name": "sidecar", "lastState": {"terminated": {"message": "hidden"}}}]},
-        {
-            "lastState": {
-                "terminated": {"message": "Traceback:\nValueError: hidden\n"}
-            }
-        },
+        {"lastState": {"terminated": {"message": "Traceback:\nValueError: hidden\n"}}},
         {"endpoint": "https://user:hidden@store.example/path?signature=hidden"},
         {"endpoint": "https://user:hid@hidden@store.example"},
         {"message": "may not read /hidden/, and the variable is hidden-token"},
