@@ -3,9 +3,11 @@
 import asyncio
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from grpc import StatusCode, aio
 from kvclient.aio import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.follow import control
@@ -14,9 +16,10 @@ from kvclient.follow.follower import Follower
 from kvclient.follow.steps import Steps
 from kvclient.keys import everything
 from kvclient.methods import ALARM
+from kvclient.tokens import Credentials
 from kvclient.txn import op_put
 from kvnode.apply.changes import Change, Kind, encode_events
-from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState, RelayRequest
 from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
 from kvtest.following import caught_up, contents, eventually, following
@@ -255,3 +258,26 @@ async def test_the_status_says_why_the_first_follower_cannot_begin(start: Start,
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
+
+
+async def test_an_open_relay_ends_without_the_role_root(start: Start, connect: Connect) -> None:
+    new = start(bcrypt_cost="4")
+    root = connect(new, credentials=Credentials("root", "secret"))
+    for name in ("root", "ann"):
+        await root.auth.add_user(name, "secret")
+        await root.auth.grant_role(name, "root")
+    await root.auth.enable()
+    token = await connect(new, credentials=Credentials("ann", "secret"))._connections.tokens.current()
+    async with aio.insecure_channel(new[0].client_url.removeprefix("http://")) as channel:
+        relay = channel.stream_stream("/kvcluster.Follow/Relay", RelayRequest.SerializeToString)
+        call = relay(metadata=(("token", token),))
+
+        async def is_heard() -> bool:
+            await call.write(RelayRequest(follower=1, problem="heard"))
+            return (await control.status(root)).problem == "heard"
+
+        await eventually(is_heard, "the member takes the report")
+        await root.auth.revoke_role("ann", "root")
+        with suppress(aio.AioRpcError, asyncio.InvalidStateError):
+            await call.write(RelayRequest(is_leaving=True))
+        assert await call.code() is not StatusCode.OK

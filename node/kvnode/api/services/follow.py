@@ -87,15 +87,12 @@ class FollowService:
     async def relay(self, call: StreamCall) -> None:
         """Send calls, and take answers and reports, until the follower leaves or the member stops."""
         self._gate.admit(call, Access.ROOT)
-        member, passing = self._member, self._member.passing
-        was_admitted = member.applier.auth.is_enabled
+        passing = self._member.passing
         link = passing.relay.open()
         sending = asyncio.create_task(_send(link, call))
         try:
             async for payload in call:
-                if member.applier.auth.is_enabled and not was_admitted:
-                    self._gate.admit(call, Access.ROOT)
-                    was_admitted = True
+                self._gate.admit(call, Access.ROOT)  # the users may have changed
                 passing.relay.take(link, parse(RelayRequest, payload))
                 if not link.answers and (link.is_leaving or (self._gate.is_stopping and passing.is_idle)):
                     return
