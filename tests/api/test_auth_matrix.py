@@ -18,6 +18,7 @@ from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER
 from kvnode.config.urls import parse_url
 from kvnode.pb import election_pb2 as election
+from kvnode.pb import follow_pb2 as follow
 from kvnode.pb import lock_pb2 as lock
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.health_pb2 import HealthCheckRequest
@@ -100,6 +101,7 @@ TXN_PARTS = [
 KV, LEASE, CLUSTER = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Cluster/"
 MAINTENANCE, AUTH = "/etcdserverpb.Maintenance/", "/etcdserverpb.Auth/"
 LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
+FOLLOW = "/kvcluster.Follow/"
 LEADER = election.LeaderKey(name=b"r", key=b"r/lead", rev=1, lease=LEASE_OF_R)
 
 CASES = [
@@ -196,6 +198,9 @@ CASES = [
     Case(ELECTION + "Observe", election.LeaderRequest(name=b"r"), READ),
     Case(ELECTION + "Observe", election.LeaderRequest(name=b"other"), ROOT, "elsewhere"),
     Case(ELECTION + "Resign", election.ResignRequest(leader=LEADER), BOTH),
+    Case(FOLLOW + "Status", follow.FollowStatusRequest(), ANY_USER),
+    Case(FOLLOW + "Step", follow.FollowRequest(step=follow.FollowRequest.FORCE_SWITCH), ROOT),
+    Case(FOLLOW + "Relay", follow.RelayRequest(), ROOT),
     Case("/grpc.health.v1.Health/Check", HealthCheckRequest(), ANYBODY),
     Case("/grpc.health.v1.Health/Watch", HealthCheckRequest(), ANYBODY),
 ]
@@ -211,6 +216,7 @@ STREAMS = TWO_WAY_STREAMS | {
     KV + "RangeStream",
     MAINTENANCE + "Snapshot",
     ELECTION + "Observe",
+    FOLLOW + "Relay",
     "/grpc.health.v1.Health/Watch",
 }
 #: Callers of these methods wait for an event that another caller must cause.

@@ -33,6 +33,7 @@ from kvnode.pb.rpc_pb2 import LeaseTimeToLiveResponse
 from kvnode.raft.types import ConfChangeKind, Entry, EntryKind, MemberId, encode_conf_change
 from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.errors import BadLeaderTransfereeError
+from kvnode.server.follow.relay import Relay
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.tokens import make_tokens
@@ -89,6 +90,7 @@ class LocalMember:
         self.leadership: Any = SimpleNamespace(move_to=self._move_leader)
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)
         self.disk: Any = SimpleNamespace(stalled_s=0.0)
+        self.passing: Any = SimpleNamespace(relay=Relay(self), is_idle=True)  # type: ignore[arg-type]
         #: While set, `propose` and `linearizable` fail with this error.
         self.failure: KvError | None = None
         #: While True, linearizable reads wait for ``release``.
