@@ -1,4 +1,4 @@
-"""The console in Chromium, on three members of kvnode and of etcd.
+"""The console in Chromium, on kvnode and on etcd.
 
 A new page costs a second of CPU time, so the tests of a cluster share one.
 """
@@ -28,8 +28,12 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="module")
-def cluster(new_cluster: Callable[..., ClusterProcesses]) -> Iterator[ClusterProcesses]:
-    with new_cluster(3) as members:
+def cluster(
+    request: pytest.FixtureRequest, new_cluster: Callable[..., ClusterProcesses]
+) -> Iterator[ClusterProcesses]:
+    """Three members if the run has nightly tests, which kill some.  Otherwise one, which costs less."""
+    is_nightly = any(each.get_closest_marker("nightly") for each in request.session.items)
+    with new_cluster(3 if is_nightly else 1) as members:
         yield members
 
 
@@ -249,10 +253,16 @@ def test_a_long_folder_is_paged_in_a_narrow_dark_window(page: Page, kv: Client) 
     page.set_viewport_size({"width": 1280, "height": 800})
 
 
+def test_the_overview_shows_health_and_traffic(page: Page) -> None:
+    go(page, "overview")
+    expect(region(page, "Health")).to_contain_text("Healthy")
+    expect(region(page, "Traffic")).to_contain_text(re.compile(r"Reads [\d.,]+/s\s*Writes [\d.,]+/s"))
+
+
+@pytest.mark.nightly
 def test_the_overview_shows_a_killed_leader(page: Page, cluster: ClusterProcesses, kv: Client) -> None:
     go(page, "overview")
     expect(region(page, "Health")).to_contain_text("3 of 3 members answer")
-    expect(region(page, "Traffic")).to_contain_text(re.compile(r"Reads [\d.,]+/s\s*Writes [\d.,]+/s"))
     leader = cluster.leader()
     leader.kill()
     try:
