@@ -79,9 +79,11 @@ class Passing:
         self._tasks: set[asyncio.Task[None]] = set()
         #: Is set and replaced whenever FOLLOW commands were applied.
         self._followed = asyncio.Event()
-        #: The reads for the next round, and whether a round is under way.
+        #: The reads for the next round, and how many wait in all rounds.
         self._reads: list[Callable[[KvError | None], None]] = []
-        self._is_reading = False
+        self._read_count = 0
+        #: Whether a round waits for the source's answer.
+        self._is_asking = False
         state.on_followed = self._follow_state
         self._follow_state()
 
@@ -208,30 +210,41 @@ class Passing:
             following = self._state.applier.following
             if error is not None or not (following.is_on and following.state.passes_on):
                 done(error)
-            elif len(self._reads) >= MAX_CALLS:
+            elif self._read_count >= MAX_CALLS:
                 done(TooManyRequestsError())
             else:
                 self._reads.append(done)
+                self._read_count += 1
                 self._begin_round()
 
         self._consensus.linearizable(confirmed)
 
     def _begin_round(self) -> None:
-        if self._is_reading or not self._reads:
+        """The next round begins when the source has answered, while this one waits for its revision."""
+        if self._is_asking or not self._reads:
             return
-        reads, self._reads, self._is_reading = self._reads, [], True
+        reads, self._reads, self._is_asking = self._reads, [], True
+        has_asked = False
+
+        def asked() -> None:
+            nonlocal has_asked
+            if not has_asked:
+                has_asked, self._is_asking = True, False
+                self._begin_round()
 
         def ended(error: KvError | None) -> None:
-            self._is_reading = False
+            self._read_count -= len(reads)
             for done in reads:
                 tell(done, error, unexpected)
-            self._begin_round()
+            asked()
 
-        self._start(self._reach_source, ended)
+        self._start(partial(self._reach_source, asked), ended)
 
-    async def _reach_source(self) -> None:
+    async def _reach_source(self, asked: Callable[[], None] = lambda: None) -> None:
         begun_s = self._loop.time()
-        if (answer := await self._call(RelayCall.REVISION, b"")) is not None:
+        answer = await self._call(RelayCall.REVISION, b"")
+        asked()
+        if answer is not None:
             await self._reach(pb.RangeResponse.FromString(answer).header.revision, begun_s)
 
     # Calls.
