@@ -117,9 +117,9 @@ def test_a_kubernetes_moves_under_load_and_back(tmp_path: Path) -> None:
         load.wait(lambda: "following at revision" in follower.log_path.read_text(), "the cluster is filled")
         print(f"filled with {OBJECTS} objects in {time.monotonic() - begun_s:.1f} s")
         flags = (*FLAGS, *audit_flags(audit))
-        # Its start makes hundreds of reads in a row. On a busy machine, they can't also wait for writes.
-        with load.paused():
-            second = second_stack.enter_context(running_api_server(new.endpoints, flags, like=balancer.api))
+        begun_s = time.monotonic()
+        second = second_stack.enter_context(running_api_server(new.endpoints, flags, like=balancer.api))
+        print(f"an API server on kvcluster is ready after {time.monotonic() - begun_s:.1f} s")
         # Like any API server, it can't resume a watch from before its own start.
         stage("on etcd, with a second API server on kvcluster")
         balancer.current = second
