@@ -497,7 +497,10 @@ def test_wrong_usage_returns_the_exit_code_of_etcdctl(args: list[str], code: int
 def test_for_an_unknown_command_similar_ones_are_suggested() -> None:
     assert "Did you mean this?\n\tget\n" in call_kvctl([], "gte").error_text
     assert "Did you mean this?\n\tadd\n" in call_kvctl([], "member", "ad_").error_text
-    assert "Did you mean this?\n\tmake-mirror\n\tmember\n\tmove-leader\n" in call_kvctl([], "m").error_text
+    assert (
+        "Did you mean this?\n\tmake-mirror\n\tmember\n\tmigrate\n\tmove-leader\n"
+        in call_kvctl([], "m").error_text
+    )
     assert "Did you mean" not in call_kvctl([], "xyzzy").error_text
     assert "Did you mean this?\n\tdel\n" in call_kvctl([], "delete").error_text
 
