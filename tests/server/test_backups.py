@@ -18,7 +18,7 @@ def snapshots_of(
 ) -> Snapshots:
     anything: Any = SimpleNamespace(applier=SimpleNamespace(engine=None))
     snapshots = Snapshots(anything, anything, anything, "", anything, anything, anything, MemberStats())
-    monkeypatch.setattr(snapshots, "open", lambda *_: OpenSnapshot(anything, chunks(), 25, close))
+    monkeypatch.setattr(snapshots, "open", lambda *_, is_backup: OpenSnapshot(anything, chunks(), 25, close))
     return snapshots
 
 
