@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
@@ -59,20 +60,31 @@ class MovingLoad(Load):
 
 
 async def watch_one_stream(member: MemberProcess, log: WatchLog) -> None:
-    """Record all changes. Unlike a client's watch, this one doesn't hide the end of its stream."""
-    async with grpc.aio.insecure_channel(member.client_url.partition("://")[2]) as channel:
+    """Record all changes. Unlike a client's watch, this one doesn't hide the end of its stream.
+
+    A thread reads it. The load's busy event loop would fall behind, which would look like the cluster's lag.
+    """
+    with grpc.insecure_channel(member.client_url.partition("://")[2]) as channel:
+        create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=log.start_revision)
         call = channel.stream_stream(
             "/etcdserverpb.Watch/Watch",
             rpc_pb2.WatchRequest.SerializeToString,
             rpc_pb2.WatchResponse.FromString,
-        )(metadata=(("hasleader", "true"),))
-        create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=log.start_revision)
-        await call.write(rpc_pb2.WatchRequest(create_request=create))
-        async for response in call:
-            if response.canceled:
-                return
-            if events := [(event.kv.mod_revision, change_of(event)) for event in response.events]:
-                log.batches.append((now_ns(), events))
+        )(iter([rpc_pb2.WatchRequest(create_request=create)]), metadata=(("hasleader", "true"),))
+        loop = asyncio.get_running_loop()
+
+        def read() -> None:
+            for response in call:
+                if response.canceled:
+                    return
+                if events := [(event.kv.mod_revision, change_of(event)) for event in response.events]:
+                    loop.call_soon_threadsafe(log.batches.append, (now_ns(), events))
+
+        with ThreadPoolExecutor(1) as thread:
+            try:
+                await loop.run_in_executor(thread, read)
+            finally:
+                call.cancel()
 
 
 def failed_calls(member: MemberProcess) -> list[str]:
