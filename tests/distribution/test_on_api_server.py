@@ -16,7 +16,7 @@ from kvtest.documents import ROOT
 from kvtest.operator.apiserver import BINARIES, ApiServer
 from kvtest.processes import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 REGISTRY = "127.0.0.1:5000/team"
 

@@ -98,6 +98,7 @@ async def check_deletion(stream: WatchStream, keys: int = KEYS) -> None:
     check_pairs([event.prev_kv for event in events], keys)
 
 
+@pytest.mark.nightly
 async def test_a_deletion_under_watchers_with_prev_kv(pod: Pod) -> None:
     assert "kvnode_memory_limit_bytes 536870912" in pod.member.http_get("/metrics")[1]
     revision = await pod.fill() + 1

@@ -160,6 +160,7 @@ def test_a_log_with_a_gap_is_damage(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_wrong_length_in_a_log_is_damage_when_the_copy_is_made_or_read(tmp_path: Path) -> None:
     def copy_and_read() -> None:
         copy_database(tmp_path / "db", tmp_path / "copy")
