@@ -73,6 +73,7 @@ def kvctl(workload: Kubernetes, pod: str, *arguments: str) -> str:
     return eventually("the application's kvctl works", call, 150).strip()
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("cleanup")
 def test_an_application_gets_its_store_and_an_upgrade_changes_nothing(
     workload: Kubernetes, parent: Path, timeline: Timeline
