@@ -150,7 +150,7 @@ e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that thi
 fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernetes like that of `make e2e`
 	E2E_TESTS=tests/e2e/fire tests/e2e/run
 
-bench: ## compare the speed with etcd's, in under 20 minutes; BENCH=full: up to 1,000,000 keys, in well over an hour
+bench: ## compare the speed with etcd's, at small sizes; BENCH=full: up to 1,000,000 keys, in well over an hour
 	$(MAKE) -j1 --keep-going bench-rows bench-growth bench-backups bench-files
 
 TLS ?= also
