@@ -8,14 +8,14 @@ from typing import Final
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, STATEFUL_SETS, resource_of
-from kvoperator.clients.warning_events import latest_warnings
+from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, STATEFUL_SETS
 from kvoperator.cluster.lanes.backup.plan import Action, Apply, Delete, Found, archiver_of, changes, is_own
 from kvoperator.cluster.lanes.backup.report import BackupCondition, container_of, report
+from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
-from kvoperator.cluster.plan.decision import START_S, Context
-from kvoperator.errors import KubeError, KubeRefusedError, OperatorError
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import KubeRefusedError, OperatorError
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.backup import ANNOTATION_BACKUP_NOW, archiver_name
@@ -84,10 +84,7 @@ async def _observe(context: Context, tools: Tools) -> Found:
         except OperatorError as error:
             return replace(found, problem=str(error))
     if is_wanted:
-        # Only Events say why a pod can't be created, or can't mount a volume.
-        with suppress(KubeError):
-            warnings = await latest_warnings(cache, namespace, context.now_s - 30 * START_S)
-            return replace(found, problem=warnings.get((pod or workload)["metadata"]["uid"], ""))
+        return replace(found, problem=await latest_warning(pod or workload, context, tools))
     return found
 
 
@@ -108,15 +105,11 @@ async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:
 
 
 async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
-    cache, namespace = tools.cache, context.observed.namespace
-    if isinstance(action, Apply):
-        await cache.apply(action.manifest, resource_version=action.version)
-    elif isinstance(action, Delete):
-        resource, grace_s = resource_of({"kind": action.kind}), 0 if action.is_forced else None
-        await cache.delete(resource, namespace, action.name, uid=action.uid, grace_s=grace_s)
+    if isinstance(action, Apply | Delete):
+        await carry_out(action, context, tools)
     else:
         patch = {"metadata": {"annotations": {ANNOTATION_BACKUP_NOW: action.request}}}
-        await cache.patch(PODS, namespace, action.name, patch, uid=action.uid)
+        await tools.cache.patch(PODS, context.observed.namespace, action.name, patch, uid=action.uid)
     return []
 
 

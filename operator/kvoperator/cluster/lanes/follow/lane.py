@@ -9,16 +9,16 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.following import FollowingApi
-from kvoperator.clients.kube import PODS, SECRETS, STATEFUL_SETS, resource_of
+from kvoperator.clients.kube import PODS, SECRETS, STATEFUL_SETS
 from kvoperator.clients.objects import has_silent_node
-from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.cluster.lanes.follow import plan
 from kvoperator.cluster.lanes.follow.report import FollowCondition, show
 from kvoperator.cluster.lanes.single_pod import Apply, Delete, container_in
+from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
-from kvoperator.cluster.plan.decision import START_S, Context
-from kvoperator.errors import KubeError, KubeRefusedError, MemberError
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import KubeRefusedError, MemberError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.follower import TLS_OPTIONS
 from kvoperator.manifests.metadata import short_hash
@@ -96,10 +96,7 @@ async def _with_pod(found: plan.Found, context: Context, tools: Tools) -> plan.F
     pod = await cache.get(PODS, namespace, f"{name}-0")
     found = replace(found, workload=workload, pod=pod, is_node_lost=pod is not None and has_silent_node(pod))
     if "running" not in (container_in(pod, FOLLOWER_CONTAINER).get("state") or {}):
-        # Only Events say why a pod can't be created, or can't mount a volume.
-        with suppress(KubeError):
-            warnings = await latest_warnings(cache, namespace, context.now_s - 30 * START_S)
-            return replace(found, warning=warnings.get((pod or workload)["metadata"]["uid"], ""))
+        return replace(found, warning=await latest_warning(pod or workload, context, tools))
     return found
 
 
@@ -134,14 +131,8 @@ async def _with_secrets(found: plan.Found, follow: FollowSpec, context: Context,
 
 
 async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[Event]:
-    if isinstance(action, Apply):
-        await tools.cache.apply(action.manifest, resource_version=action.version)
-        return []
-    if isinstance(action, Delete):
-        resource, grace_s = resource_of({"kind": action.kind}), 0 if action.is_forced else None
-        await tools.cache.delete(
-            resource, context.observed.namespace, action.name, uid=action.uid, grace_s=grace_s
-        )
+    if isinstance(action, Apply | Delete):
+        await carry_out(action, context, tools)
         return []
     async with await _following(context, tools) as following:
         if isinstance(action, plan.AskSwitch):

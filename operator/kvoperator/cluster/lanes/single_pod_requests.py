@@ -1,0 +1,32 @@
+"""Requests to Kubernetes for the lanes that plan with ``single_pod``."""
+
+from contextlib import suppress
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.kube import resource_of
+from kvoperator.clients.warning_events import latest_warnings
+from kvoperator.cluster.lanes.single_pod import Apply, Delete
+from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.errors import KubeError
+from kvoperator.manifests.metadata import Manifest
+
+__all__ = ["carry_out", "latest_warning"]
+
+
+async def carry_out(action: Apply | Delete, context: Context, tools: Tools) -> None:
+    if isinstance(action, Apply):
+        await tools.cache.apply(action.manifest, resource_version=action.version)
+    else:
+        resource, grace_s = resource_of({"kind": action.kind}), 0 if action.is_forced else None
+        await tools.cache.delete(
+            resource, context.observed.namespace, action.name, uid=action.uid, grace_s=grace_s
+        )
+
+
+async def latest_warning(obj: Manifest, context: Context, tools: Tools) -> str:
+    """Only Events say why a pod can't be created, or can't mount a volume. Empty if there is none."""
+    with suppress(KubeError):
+        since_s = context.now_s - 30 * START_S
+        warnings = await latest_warnings(tools.cache, context.observed.namespace, since_s)
+        return warnings.get(obj["metadata"]["uid"], "")
+    return ""
