@@ -1,6 +1,6 @@
 """Moves keys from etcd to kvcluster and back, and compares each step with etcd's own restore and start.
 
-Each server is one member on 127.0.0.1. Every key has one revision of its own. A start ends when the member
+Each server is one member on 127.0.0.1. Each key is written once. A start ends when the member
 answers a linearizable read. Memory is the peak of resident memory, with mapped files; for the export it is
 what the member's peak grows by.
 """

@@ -17,7 +17,7 @@ __all__ = ["NO_END", "Cursor", "Store", "merged"]
 NO_END: Final = b"\x00"
 # A request whose range has more keys than this makes the next range narrower.
 _WIDE_KEYS: Final = 5000
-# Only so many bytes of a key place a window, which bounds the requests that widen it again.
+# A window is based on at most this many bytes of a key, which limits the requests needed to widen it.
 _WINDOW_BYTES: Final = 256
 _PAGE_BYTES: Final = 2 << 20
 _FIRST_PAGE_KEYS: Final = 16

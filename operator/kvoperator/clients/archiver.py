@@ -16,7 +16,7 @@ __all__ = ["AskArchiver", "ask_archiver"]
 AskArchiver = Callable[[str], Awaitable[ArchiverReport]]
 
 _TIMEOUT_S: Final = 2.0
-"""The other lanes of the pass wait for so long if a NetworkPolicy drops the connection."""
+"""The other lanes of the pass wait this long if a NetworkPolicy drops the connection."""
 
 
 async def ask_archiver(address: str, port: int = ARCHIVER_PORT) -> ArchiverReport:

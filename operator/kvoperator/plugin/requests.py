@@ -14,7 +14,7 @@ from kvoperator.plugin.waiting import Patience
 __all__ = ["request"]
 
 _ANSWER_S: Final = 30.0
-"""After so long without an annotation, an operation or an effect, the operator has dropped the request."""
+"""A request counts as dropped after this long without an annotation, an operation or an effect."""
 
 
 def request(

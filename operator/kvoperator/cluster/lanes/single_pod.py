@@ -1,4 +1,4 @@
-"""Plans for a pod beside the members, which has a StatefulSet of its own."""
+"""Plans for a pod that runs beside the members, in its own StatefulSet."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
