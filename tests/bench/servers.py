@@ -8,20 +8,27 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kvtest.certificates import TestAuthority
 from kvtest.ports import free_ports
 from kvtest.processes import MemberFiles
 
-__all__ = ["PROGRAMS", "SERVERS", "Cluster", "MemberEndedError", "running_cluster"]
+__all__ = ["PROGRAMS", "SERVERS", "Cluster", "MemberEndedError", "command_of", "running_cluster"]
 
 PROGRAMS = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "bin"
-SERVERS = {
-    "etcd": f"{PROGRAMS}/etcd --log-level error --quota-backend-bytes 68719476736",
-    "ours": f"{sys.executable} -m kvnode --log-level error --quota-backend-bytes 68719476736",
-}
+_FLAGS = "--log-level error --quota-backend-bytes 68719476736"
+SERVERS = {"etcd": f"{PROGRAMS}/etcd {_FLAGS}", "ours": f"{sys.executable} -m kvnode {_FLAGS}"}
+
+
+def command_of(checkout: Path) -> str:
+    """Return the command that starts a member of another checkout, which must have its own ``.venv``."""
+    python = checkout.absolute() / ".venv/bin/python"
+    if not python.exists():
+        raise SystemExit(f"{python} doesn't exist: run `make compiled` in {checkout}")
+    # -E ignores PYTHONPATH, which may name this checkout.
+    return f"{shlex.quote(str(python))} -E -m kvnode {_FLAGS}"
 
 
 class MemberEndedError(Exception):
@@ -102,6 +109,15 @@ class Cluster:
         """Return the CPU time that a member has used."""
         fields = Path(f"/proc/{self.members[index].pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def main_thread_cpu_s(self, index: int = 0) -> float:
+        """Return the CPU time that a member's main thread has used."""
+        pid = self.members[index].pid
+        return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
+
+    def only(self, *indexes: int) -> "Cluster":
+        """Return the same cluster for clients that connect only to some of its members."""
+        return replace(self, endpoints=[self.endpoints[index] for index in indexes])
 
     def all_cpu_s(self) -> float:
         """Return the CPU time that all members have used."""

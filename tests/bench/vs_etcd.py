@@ -88,6 +88,15 @@ def accepts_write(cluster: Cluster) -> bool:
     return etcdctl(cluster.client_flags, *limits, "put", "foo", "x" * 256).returncode == 0
 
 
+def wait_for_write(cluster: Cluster) -> None:
+    """Wait until a new cluster accepts a write, or raise MemberEndedError."""
+    deadline_s = time.monotonic() + START_TIMEOUT_S
+    while not accepts_write(cluster):
+        cluster.check_alive()
+        if time.monotonic() > deadline_s:
+            raise MemberEndedError(f"no write within {START_TIMEOUT_S} s of the start")
+
+
 def etcdctl(client_flags: Iterable[str], *command: str) -> subprocess.CompletedProcess[str]:
     program = [PROGRAMS / "etcdctl", *client_flags, *command]
     return subprocess.run(program, capture_output=True, check=False, text=True, timeout=10)
@@ -129,10 +138,7 @@ def run_round(part: Part, server: str, members: int) -> None:
         started_s = time.monotonic()
         with running_cluster(SERVERS[server], members, Path(directory), is_tls=part.is_tls) as cluster:
             try:
-                while not accepts_write(cluster):
-                    cluster.check_alive()
-                    if time.monotonic() - started_s > START_TIMEOUT_S:
-                        raise MemberEndedError(f"no write within {START_TIMEOUT_S} s of the start")
+                wait_for_write(cluster)
             except MemberEndedError as error:
                 results.failures |= dict.fromkeys(part.rows, str(error))
                 say(f"  failed: {error}")
