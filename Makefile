@@ -151,12 +151,15 @@ fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernete
 	E2E_TESTS=tests/e2e/fire tests/e2e/run
 
 bench: ## compare the speed with etcd's, at small sizes; BENCH=full: up to 1,000,000 keys, in well over an hour
-	$(MAKE) -j1 --keep-going bench-rows bench-growth bench-backups bench-files
+	$(MAKE) -j1 --keep-going bench-rows bench-cores bench-growth bench-backups bench-files
 
 TLS ?= also
 ROUNDS ?= $(if $(filter full,$(BENCH)),3,1)
 bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put'
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)'
+
+bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
 
 bench-growth: bench-tools ## measure both with ever more keys, clients, watchers ...; SWEEPS=keys: only keys, AT=1000000: one row
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
