@@ -171,7 +171,8 @@ class LocalMember:
         for revision, changes in batch.changes:
             for _ in self.hub.notify(revision, changes):
                 pass
-        while self.applier.store.compact_step(1000) and not self.applier.store.holds:
+        store = self.applier.store
+        while store.compact_step(1000) and not (store.holds or store.held):
             pass
         return batch.results[0][1]
 
