@@ -1,0 +1,201 @@
+"""Runs all long work of a member in steps, within one budget for each turn of the event loop.
+
+A turn takes requests for at most ``TURN_S`` (see ``turn``).  All long work together then gets half as much
+time as everything else has taken since the last turn, so it slows a busy member by at most a third.  The
+priorities divide that time by their weights, and work of one priority takes steps in rotation.  So nothing
+starves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Generator
+from enum import IntEnum
+from functools import partial
+from typing import Any, Final, TypeAlias, TypeVar
+
+from kvnode.base.steps import Step
+from kvnode.base.turn import TURN_S, Turn
+
+__all__ = ["LEAST_S", "Priority", "Scheduler", "Waits", "Work", "this_scheduler"]
+
+#: Long work gets at least this much of a turn.  A write takes about six turns, and waits this long in each.
+LEAST_S: Final = 0.001
+
+ResultT = TypeVar("ResultT")
+#: ``Steps`` that may also yield a future.  The next step follows once it is done.
+Waits: TypeAlias = Generator["Step | asyncio.Future[Any]", None, ResultT]
+#: Makes a call in another thread.
+Thread: TypeAlias = Callable[[Callable[[], object]], "asyncio.Future[Any]"]
+
+
+class Priority(IntEnum):
+    """Who waits for the work.  The value is its weight."""
+
+    #: All writes and linearizable reads.
+    APPLY = 16
+    #: One client.
+    CLIENT = 4
+    #: Nobody.
+    UPKEEP = 1
+
+
+class Work:
+    """Steps that the scheduler runs."""
+
+    __slots__ = ("done", "priority", "steps", "thread")
+
+    def __init__(
+        self, steps: Waits[Any], priority: Priority, done: Callable[[Any], None], thread: Thread | None
+    ) -> None:
+        self.steps = steps
+        self.priority = priority
+        self.done: Callable[[Any], None] | None = done
+        self.thread = thread
+
+    def cancel(self) -> None:
+        """Take no more steps, and don't call ``done``.  Don't call this from one of the steps."""
+        self.done = None
+        self.steps.close()
+
+    def end(self, result: object) -> None:
+        done = self.done
+        self.cancel()
+        if done is not None:
+            done(result)
+
+
+class Scheduler:
+    """The scheduler of one event loop; see ``this_scheduler``."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._clock = clock
+        #: The limit for requests, which all connections and calls share.
+        self.turn = Turn(TURN_S, clock)
+        self._queues: dict[Priority, deque[Work]] = {priority: deque() for priority in Priority}
+        #: The time that each priority has used, divided by its weight.  The lowest takes the next step.
+        self._used_s = dict.fromkeys(Priority, 0.0)
+        self._last_used_s = 0.0
+        #: When long work last stopped, or None if no turn is scheduled.
+        self._stopped_s: float | None = None
+        self._budget_s = LEAST_S
+        #: Time that this turn has promised to coroutines, and when the running one must stop; see ``pause``.
+        self._promised_s = self._pause_at_s = 0.0
+
+    def start(
+        self,
+        steps: Waits[Any],
+        priority: Priority,
+        done: Callable[[Any], None],
+        *,
+        thread: Thread | None = None,
+        after: Step = None,
+    ) -> Work:
+        """Run steps from the next turn on.
+
+        Args:
+            steps: The work.  A step should take about a millisecond.
+            priority: Who waits for it.
+            done: Gets the result, or the exception of a step or of something that a step has yielded.
+            thread: Makes the calls that the steps yield.  By default, the loop's executor does.
+            after: What the last step has yielded, if the caller has taken steps already.
+        """
+        work = Work(steps, priority, done, thread)
+        self._follow(work, after)
+        return work
+
+    async def run(
+        self, steps: Waits[ResultT], priority: Priority, *, thread: Thread | None = None
+    ) -> ResultT:
+        """``start`` for coroutines.  Return the result, or raise the exception."""
+        future: asyncio.Future[ResultT] = self._loop.create_future()
+        work = self.start(steps, priority, partial(_settle, future), thread=thread)
+        try:
+            return await future
+        finally:
+            work.cancel()
+
+    async def pause(self, priority: Priority = Priority.CLIENT) -> None:
+        """End a step of a coroutine, which can't be ``Steps`` because it also waits for its client."""
+        if self._clock() >= self._pause_at_s:
+            promised_s = await self.run(self._promise(), priority)
+            self._pause_at_s = self._clock() + promised_s
+
+    def _promise(self) -> Waits[float]:
+        """Set time aside for a coroutine, which runs only after this turn."""
+        share_s = max(self._budget_s / (1 + sum(map(len, self._queues.values()))), LEAST_S / 2)
+        self._promised_s += share_s
+        return share_s
+        yield
+
+    def _follow(self, work: Work, step: Step | asyncio.Future[Any]) -> None:
+        """Queue the next step, once what the last one has yielded is done."""
+        if step is None:
+            priority = work.priority
+            # A priority that was idle must not make up for that.
+            self._used_s[priority] = max(self._used_s[priority], self._last_used_s)
+            self._queues[priority].append(work)
+            if self._stopped_s is None:
+                self._stopped_s = self._clock()
+                self._loop.call_soon(self._take_turn)
+            return
+        if callable(step):
+            step = work.thread(step) if work.thread else self._loop.run_in_executor(None, step)
+        step.add_done_callback(partial(self._waited, work))
+
+    def _waited(self, work: Work, future: asyncio.Future[Any]) -> None:
+        error = None if future.cancelled() else future.exception()
+        if error is None:
+            self._follow(work, None)
+        else:
+            work.end(error)
+
+    def _take_turn(self) -> None:
+        now_s = self._clock()
+        if not any(self._queues.values()) or self._stopped_s is None:
+            self._stopped_s = None
+            return
+        self._budget_s = min(max((now_s - self._stopped_s) / 2, LEAST_S), TURN_S)
+        self._promised_s = 0.0
+        until_s = now_s + self._budget_s
+        try:
+            while now_s < until_s and (waiting := [each for each, queue in self._queues.items() if queue]):
+                priority = min(waiting, key=self._used_s.__getitem__)
+                self._last_used_s, begun_s = self._used_s[priority], now_s
+                self._take_step(self._queues[priority].popleft())
+                now_s = self._clock() + self._promised_s
+                self._used_s[priority] += (now_s - begun_s) / priority
+        finally:
+            self._stopped_s = now_s
+            self._loop.call_soon(self._take_turn)
+
+    def _take_step(self, work: Work) -> None:
+        try:
+            self._follow(work, next(work.steps))
+            return
+        except StopIteration as done:  # also if the work was cancelled
+            result = done.value
+        except Exception as error:
+            result = error
+        work.end(result)
+
+
+def this_scheduler() -> Scheduler:
+    """Return the scheduler of the running event loop.  The time that it divides belongs to that loop."""
+    attributes = vars(asyncio.get_running_loop())
+    if "kvnode_scheduler" not in attributes:
+        attributes["kvnode_scheduler"] = Scheduler(time.perf_counter)
+    scheduler: Scheduler = attributes["kvnode_scheduler"]
+    return scheduler
+
+
+def _settle(future: asyncio.Future[Any], result: object) -> None:
+    if future.done():
+        return
+    if isinstance(result, BaseException):
+        future.set_exception(result)
+    else:
+        future.set_result(result)
