@@ -51,6 +51,7 @@ __all__ = [
     "DROPPED_KEY",
     "NEVER_COMPACTED",
     "Store",
+    "View",
     "read_compact_revision",
 ]
 
@@ -121,6 +122,14 @@ class Store:
         #: Readers for which compactions wait, each with the compact revision at its start; see ``hold``.
         self.holds: dict[object, int] = {}
         self._has_compaction_waited = False
+        #: The views that compactions wait for.
+        self.held: set[View] = set()
+        #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
+        self.intact_revision = self.compact_revision
+        #: The compact revision that waits for held views.  Later views can't be older, so it gets its turn.
+        self._awaited_revision = self.compact_revision
+        #: The store that has taken the place of this one, for example from a snapshot.
+        self.replacement: Store | None = None
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._compact_cursor = self._compact_start = max(0, self.compacted_revision) << MAIN_SHIFT
         #: Bytes of all retained records, including their keys in the engine.
@@ -171,6 +180,18 @@ class Store:
         return self.retained_bytes // max(1, len(self.index))
 
     # Reading.
+
+    def view(self) -> "View":
+        """Return a view of all that the engine has written."""
+        return View(self, self._written_revision, self._written_compact_revision)
+
+    def writer_view(self) -> "View":
+        """Return a view that includes the open batch and transaction, up to their next change."""
+        return View(self, self.read_revision, self.compact_revision)
+
+    def is_latest(self, revision: int) -> bool:
+        """Whether the latest versions in the index are those of ``revision``."""
+        return revision == (self._main if self._sub else self._main - 1)
 
     def check_revision(self, revision: int) -> None:
         """Raise if ``revision`` can't be read.
@@ -269,7 +290,6 @@ class Store:
         self._is_open = True
         self._previous_bytes = 0
         self._unsaved_before_bytes = self._unsaved_bytes
-        self._written_compact_revision = self.compact_revision
         self._put_record = batch.put
         self._put_value = batch.put_value
 
@@ -401,9 +421,6 @@ class Store:
             raise CompactedError
         if revision > self.current_revision:
             raise FutureRevisionError
-        # The previous compaction may have kept deletions at exactly its target revision, so start from there.
-        self._compact_cursor = min(self._compact_cursor, max(self.compact_revision, 0) << MAIN_SHIFT)
-        self._compact_start = self._compact_cursor
         self.compact_revision = revision
         self._put_record(COMPACT_KEY, _encode(revision))
 
@@ -433,6 +450,7 @@ class Store:
     def end(self) -> None:
         """Close the batch, after the engine has written it."""
         self._written_revision = self.current_revision
+        self._written_compact_revision = self.compact_revision
         self._is_open = False
         self._put_record = self._put_value = _no_batch
         if self._young_bytes > CACHE_GENERATION_BYTES:
@@ -463,14 +481,16 @@ class Store:
         version unreadable.  A record is deleted only after the newer record that makes it unreadable was
         seen, and that one is never deleted first.  So a walk that a crash interrupts can simply be repeated.
         """
-        target = self.compact_revision
-        if self.compacted_revision >= target:
+        if not self.is_compacting:
             return False
         if self.is_paused:
             return True
-        if min(self.holds.values(), default=target) < target:
+        if min(self.holds.values(), default=self.compact_revision) < self.compact_revision:
             self._has_compaction_waited = True
             return True
+        if not self._choose_target():
+            return True
+        target = self.intact_revision
         batch = self.engine.batch()
         index = self.index
         start = key_of(self._compact_cursor)
@@ -505,11 +525,23 @@ class Store:
         if is_done:
             self.compacted_revision = target
             self._has_compaction_waited = False
-        return not is_done
+        return self.is_compacting
+
+    def _choose_target(self) -> bool:
+        """Raise ``intact_revision`` as far as held views allow.  Return whether there is work up to it."""
+        oldest = min([view.oldest_revision for view in self.held], default=self.compact_revision)
+        if self.compact_revision <= oldest or self._awaited_revision <= self.intact_revision:
+            self._awaited_revision = self.compact_revision
+        if self.intact_revision < self._awaited_revision <= oldest:
+            # The previous compaction may have kept deletions at exactly its target, so start from there.
+            self._compact_cursor = min(self._compact_cursor, max(self.intact_revision, 0) << MAIN_SHIFT)
+            self._compact_start = self._compact_cursor
+            self.intact_revision = self._awaited_revision
+        return self.compacted_revision < self.intact_revision
 
     def _prune(self, batch: WriteBatch, key: bytes) -> int:
         """Remove a key's unreadable versions from the index.  Return the newest of them, or 0."""
-        unreadable = self.index.prune(key, self.compact_revision)
+        unreadable = self.index.prune(key, self.intact_revision)
         for packed in unreadable:
             if packed >= self._compact_start:
                 break  # the walk deletes these when it reaches them, or did so before a restart
@@ -644,6 +676,61 @@ class Store:
             leases.clear()
             return None
         return saved
+
+
+class View:
+    """The store as it was at one revision, whatever is written later.
+
+    A reader that takes several steps calls ``check`` at the start of each.  Inside ``with view``, compactions
+    wait for the reader, so it must not wait for a client there.
+    """
+
+    def __init__(self, store: Store, revision: int, compact_revision: int) -> None:
+        self.store = store
+        #: The store's current revision and its compact revision when the view was made.
+        self.revision = revision
+        self.compact_revision = compact_revision
+        #: The oldest revision that the reader needs.
+        self.oldest_revision = revision
+
+    def __enter__(self) -> "View":
+        self.check().held.add(self)
+        return self
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        self.store.held.discard(self)
+
+    def choose(self, revision: int) -> int:
+        """Return the revision to read for a request, in which 0 or less means the view's own.
+
+        Raises:
+            FutureRevisionError: it is above the view's revision.
+            CompactedError: it is below the compact revision.  The compact revision itself can be read.
+        """
+        if revision <= 0:
+            return self.revision
+        if revision > self.revision:
+            raise FutureRevisionError
+        if revision < self.compact_revision or revision < self.store.intact_revision:
+            raise CompactedError
+        self.oldest_revision = min(self.oldest_revision, revision)
+        return revision
+
+    def check(self) -> Store:
+        """Return the store to read in this step.  After a snapshot, it is another one.
+
+        Raises:
+            CompactedError: records of a chosen revision may be gone.  If the view is held, only a snapshot
+                can cause that.
+        """
+        while (replacement := self.store.replacement) is not None:
+            if self in self.store.held:
+                self.store.held.remove(self)
+                replacement.held.add(self)
+            self.store = replacement
+        if self.oldest_revision < self.store.intact_revision:
+            raise CompactedError
+        return self.store
 
 
 def read_compact_revision(engine: ReadView) -> int:

@@ -63,7 +63,8 @@ class State:
         self._quota_bytes = config.quota_backend_bytes
         self._size_bytes, self._size_s = 0, -SIZE_AGE_S
         self.tokens = tokens
-        self.hub = WatchHub(replica.applier.store)
+        self._store = replica.applier.store
+        self.hub = WatchHub(self._store)
         self.auth_changes = AuthChanges(replica.applier.auth)
         self._txn_bytes = replica.applier.store.answer_limit_bytes = txn_bytes
         self.is_learner = False
@@ -112,7 +113,10 @@ class State:
         self._size_s = -SIZE_AGE_S
 
     def _follow_store(self) -> None:
-        self.applier.store.answer_limit_bytes = self._txn_bytes
+        if self._store is not self.applier.store:
+            self._store.replacement = self.applier.store
+            self._store = self.applier.store
+        self._store.answer_limit_bytes = self._txn_bytes
         revision = self.hub.revision
         self.hub.reset(self.applier.store)
         if self.applier.following.is_filling:

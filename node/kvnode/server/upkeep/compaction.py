@@ -85,7 +85,7 @@ class Compaction:
             due_records -= records
             counted_puts = puts
             took_s = time.perf_counter() - turn_begun_s
-            if store.holds or due_records <= 0:
+            if store.holds or (not records and not store.is_paused) or due_records <= 0:
                 busy_s = 0.0 if is_late else min((puts - paused_at_puts) * PAUSE_PER_PUT_S, BUSY_PAUSE_S)
                 paused_at_puts = puts
                 await asyncio.sleep(max(self._slice_records * record_pause_s, took_s) + busy_s)
@@ -108,7 +108,7 @@ class Compaction:
         self._stats.compaction_slice_ms.observe(took_s * 1000)
         if not is_unfinished:
             return None
-        if store.is_paused or store.holds:
+        if store.is_paused or store.holds or store.compacted_revision == store.intact_revision:
             return 0  # the slice may have done nothing
         fitting = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
         self._slice_records = min(fitting, SLICE_RECORDS, self._config.compaction_batch_limit)
