@@ -96,7 +96,21 @@ class ReadView(Protocol):
         """
 
 
-class Snapshot(ReadView, Protocol):
+class RevisionsView(ReadView, Protocol):
+    """Reads the records of many revisions faster than ``get`` does."""
+
+    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
+        """Return the records of the first of these revision keys; ``b""`` for one that is missing.
+
+        Stops after the record that takes the total above ``room_bytes``.  Only the first ``blocking_reads``
+        records may wait for the disk to read a large value.  If a later one would, this stops before it.
+        """
+
+    def sizes(self, keys: list[bytes]) -> list[int]:
+        """Return the sizes of these revisions' records without reading large values; 0 for a missing one."""
+
+
+class Snapshot(RevisionsView, Protocol):
     """The data at one moment.  While it is open, overwritten data keep using disk space."""
 
     def sketch(self) -> Iterator[tuple[bytes, bytes]]:
@@ -106,7 +120,7 @@ class Snapshot(ReadView, Protocol):
         """Release the snapshot; reading it afterwards raises StorageClosedError.  Idempotent."""
 
 
-class Engine(ReadView, Protocol):
+class Engine(RevisionsView, Protocol):
     """An open database."""
 
     def batch(self) -> WriteBatch:

@@ -23,11 +23,13 @@ from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
 )
+from kvnode.storage.keyspace import split_revision_key
 from kvnode.storage.leveldb_errors import raise_for_read
 from kvnode.storage.values import (
     ValueFiles,
     ValueReader,
     is_reference,
+    whole_size,
     without_value,
 )
 
@@ -38,6 +40,10 @@ __all__ = ["InUse", "LevelDbSnapshot", "LevelDbView"]
 _PORTION_RECORDS: Final = 256
 _FIRST_PORTION_RECORDS: Final = 4
 _PORTION_BYTES: Final = 256 << 10
+#: A scan passes at most this many records to reach the next one that it wants.  A ``get`` takes as long.
+_PASSED_RECORDS: Final = 6
+#: A scan is worth its start if it finds this many records.
+_RUN_RECORDS: Final = 4
 #: Files with values that stay open for single reads.
 _OPEN_VALUE_FILES: Final = 64
 
@@ -111,6 +117,79 @@ class LevelDbView:
         if record is not None and is_reference(key, record):
             return self._with_value(self._reader, record)
         return record
+
+    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
+        """See ``RevisionsView``; only the thread that closes the engine may call this."""
+        near = self._neighbours(keys, room_bytes)
+        records: list[bytes] = []
+        references: list[int] = []
+        for key in keys:
+            record = near.get(key) or self._stored(key) or b""
+            if is_reference(key, record):
+                references.append(len(records))
+                room_bytes -= whole_size(record)
+            else:
+                room_bytes -= len(record)
+            records.append(record)
+            if room_bytes < 0:
+                break
+        cached = self._reader.with_cached_values([records[at] for at in references])
+        for at in references:
+            record = cached.get(records[at]) or self._with_value(
+                self._reader, records[at], at < blocking_reads
+            )
+            if not record:
+                return records[:at]
+            records[at] = record
+        return records
+
+    def sizes(self, keys: list[bytes]) -> list[int]:
+        """See ``RevisionsView``; only the thread that closes the engine may call this."""
+        near = self._neighbours(keys, _PORTION_BYTES)
+        sizes: list[int] = []
+        for key in keys:
+            record = near.get(key) or self._stored(key) or b""
+            sizes.append(whole_size(record) if is_reference(key, record) else len(record))
+        return sizes
+
+    def _neighbours(self, keys: list[bytes], room_bytes: int) -> dict[bytes, bytes]:
+        """Return the stored records of those revisions that lie close together, up to about ``room_bytes``.
+
+        A ``get`` searches a table and verifies a whole block for each record.  A scan does that once for all
+        records in the block, and takes a sixth of the time.
+        """
+        ordered = sorted(keys)
+        found: dict[bytes, bytes] = {}
+        scan: Any = None
+        at = 0
+        try:
+            while at + _RUN_RECORDS <= len(ordered) and room_bytes >= 0:
+                first, wanted = at, ordered[at]
+                mains = split_revision_key(ordered[at + _RUN_RECORDS - 1])[0] - split_revision_key(wanted)[0]
+                if mains <= _RUN_RECORDS * _PASSED_RECORDS:
+                    if scan is None:
+                        scan = self._iterator(verify_checksums=True, fill_cache=False)
+                    scan.seek(wanted)
+                    passed = 0
+                    for key, record in scan:
+                        room_bytes -= len(record)
+                        passed += 1
+                        if key == wanted:
+                            found[wanted] = record
+                            at += 1
+                            if at == len(ordered):
+                                break
+                            wanted, passed = ordered[at], 0
+                        if passed > _PASSED_RECORDS or room_bytes < 0:
+                            break
+                if at < first + _RUN_RECORDS:
+                    at += 4 * _RUN_RECORDS  # scattered revisions must not pay for many attempts
+        except (plyvel.Error, RuntimeError) as error:
+            raise_for_read(self.path, error, self._in_use.on_damage)
+        finally:
+            if scan is not None:
+                scan.close()
+        return found
 
     def _stored(self, key: bytes) -> bytes | None:
         """Return a record as it is stored, perhaps with a reference in place of its value."""

@@ -56,6 +56,7 @@ __all__ = [
     "ValueFiles",
     "ValueReader",
     "is_reference",
+    "whole_size",
     "without_value",
 ]
 
@@ -498,6 +499,35 @@ class ValueReader:
         at += _REFERENCE_BYTES
         return b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
 
+    def with_cached_values(self, records: list[bytes]) -> dict[bytes, bytes]:
+        """Like ``with_value`` for many records.  Neighbours in a file are read with one system call.
+
+        The result lacks values that are damaged, not cached, or in a file that is not open yet.
+        """
+        places: list[tuple[int, int, int, int, int, bytes]] = []
+        for record in records:
+            _, number, offset, size, crc, at = _REFERENCE.unpack_from(record)
+            places.append((number, offset, size, crc, at + _REFERENCE_BYTES, record))
+        places.sort()
+        whole: dict[bytes, bytes] = {}
+        end = 0
+        while end < len(places):
+            first = end
+            number, start = places[first][0], places[first][1]
+            stop = start
+            while end < len(places) and places[end][0] == number and places[end][1] <= stop + _BLOCK_BYTES:
+                stop = places[end][1] + places[end][2]
+                end += 1
+            file = self._open.get(number)
+            if file is None or not self._can_avoid_waiting:
+                continue
+            data = self._read_cached(file.fileno(), stop - start, start)
+            for _, offset, size, crc, at, record in places[first:end]:
+                value = data[offset - start : offset - start + size]
+                if len(value) == size and google_crc32c.value(value) == crc:
+                    whole[record] = b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
+        return whole
+
     def _read_cached(self, descriptor: int, size: int, offset: int) -> bytes:
         buffer = bytearray(size)
         try:
@@ -523,6 +553,12 @@ class ValueReader:
 def is_reference(key: bytes, record: bytes) -> bool:
     """Return whether a record of the state has a reference in place of its value."""
     return record.startswith(b"\0") and len(key) == _REVISION_KEY_BYTES and key.startswith(b"r")
+
+
+def whole_size(record: bytes) -> int:
+    """Return the size that a record has with its value in place of the reference."""
+    size: int = _REFERENCE.unpack_from(record)[3]
+    return len(record) - _REFERENCE_BYTES + size
 
 
 def without_value(record: bytes) -> tuple[bytes, int]:

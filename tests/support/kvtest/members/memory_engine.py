@@ -103,6 +103,19 @@ class _View:
         self._check_open()
         return self._version.data.get(key)
 
+    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
+        """Treat some records as if the kernel never kept them, so that all tests of lists meet that case."""
+        records: list[bytes] = []
+        for key in keys:
+            if room_bytes < 0 or (len(records) >= blocking_reads and zlib.crc32(key) % 16 == 0):
+                break
+            records.append(self.get(key) or b"")
+            room_bytes -= len(records[-1])
+        return records
+
+    def sizes(self, keys: list[bytes]) -> list[int]:
+        return [len(self.get(key) or b"") for key in keys]
+
     def iterate(
         self,
         start: bytes | None = None,
