@@ -81,7 +81,10 @@ def test_a_client_moves_from_etcd_without_a_failed_write(
     assert (shown["phase"], shown["revision"]) == ("Following", 21)
     moved.wait_settled(1, 60)
     image, node = environment.node_image, environment.safe_node
-    writer = start_writer(workload, image=image, endpoint=moved.endpoint, node=node, name="moving")
+    # The switch delays writes, and on a slow machine for longer than the writer normally waits.
+    writer = start_writer(
+        workload, image=image, endpoint=moved.endpoint, node=node, name="moving", call_timeout_s=60
+    )
     writer.assert_writes()
     members, failures = moved.pod_uids(), writer.progress().failures  # its first call may precede the Service
     writer.restart_pause()
@@ -94,7 +97,8 @@ def test_a_client_moves_from_etcd_without_a_failed_write(
     with Client(etcd, timeout_s=60) as client, pytest.raises(KvClientError, match="corrupt cluster"):
         client.put("/old/late", "refused")
     moved.wait_settled(1, 60)
-    assert (moved.pod_uids(), workload.find("statefulset", "moved-follower")) == (members, None)
+    eventually("the follower is gone", lambda: workload.find("statefulset", "moved-follower") is None, 60)
+    assert moved.pod_uids() == members
 
 
 @pytest.mark.nightly

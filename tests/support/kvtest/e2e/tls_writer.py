@@ -7,7 +7,7 @@ from typing import Any
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.pods import restricted_pod
-from kvtest.e2e.writer import FETCH, PORT, PROGRAM, Writer
+from kvtest.e2e.writer import FETCH, PORT, PROGRAM, Writer, start_listening
 
 POD = "tls-writer"
 
@@ -50,6 +50,5 @@ def start_tls_writer(cluster: Cluster, *, image: str, node: str | None, suffix: 
     container["volumeMounts"] = [
         {"name": one["name"], "mountPath": f"/{one['name']}"} for one in pod["spec"]["volumes"]
     ]
-    cluster.kubernetes.apply(program, pod)
-    cluster.kubernetes.kubectl("wait", f"pod/{POD}", "--for=condition=Ready", "--timeout=90s", timeout_s=100)
+    start_listening(cluster.kubernetes, program, pod)
     return TlsWriter(kubernetes=cluster.kubernetes)

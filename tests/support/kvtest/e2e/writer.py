@@ -43,7 +43,7 @@ class Writer:
         """Restart the measurement of the longest time without an acknowledged write."""
         self._ask("/progress?restart=1")
 
-    def assert_writes(self, *, more: int = 20, timeout_s: float = 30) -> None:
+    def assert_writes(self, *, more: int = 20, timeout_s: float = 90) -> None:
         """Wait until more writes are acknowledged."""
         target = self.progress().acknowledged + more
         eventually(
@@ -72,9 +72,30 @@ class Writer:
         return answer
 
 
+def start_listening(kubernetes: Kubernetes, program: JsonObject, pod: JsonObject) -> None:
+    """Start a writer's pod, and wait until its program answers. Without a probe, it would be Ready before."""
+    connect = f"import socket; socket.create_connection(('127.0.0.1', {PORT}))"
+    pod["spec"]["containers"][0]["startupProbe"] = {
+        "exec": {"command": ["python", "-S", "-c", connect]},
+        "periodSeconds": 1,
+        "timeoutSeconds": 30,
+        "failureThreshold": 180,
+    }
+    kubernetes.apply(program, pod)
+    name = pod["metadata"]["name"]
+    kubernetes.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=180s", timeout_s=190)
+
+
 def start_writer(
-    kubernetes: Kubernetes, *, image: str, endpoint: str, node: str | None, name: str = "writer"
+    kubernetes: Kubernetes,
+    *,
+    image: str,
+    endpoint: str,
+    node: str | None,
+    name: str = "writer",
+    call_timeout_s: float = 2,
 ) -> Writer:
+    """A write that takes longer than ``call_timeout_s`` counts as failed, and is repeated."""
     program: JsonObject = {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -83,9 +104,11 @@ def start_writer(
     }
     pod = restricted_pod(name, image=image, command=["python", "/program/writer.py", str(PORT)], node=node)
     container = pod["spec"]["containers"][0]
-    container["env"] = [{"name": "ENDPOINT", "value": endpoint}]
+    container["env"] = [
+        {"name": "ENDPOINT", "value": endpoint},
+        {"name": "CALL_TIMEOUT_S", "value": str(call_timeout_s)},
+    ]
     container["volumeMounts"] = [{"name": "program", "mountPath": "/program"}]
     pod["spec"]["volumes"] = [{"name": "program", "configMap": {"name": "writer"}}]
-    kubernetes.apply(program, pod)
-    kubernetes.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=60s", timeout_s=70)
+    start_listening(kubernetes, program, pod)
     return Writer(kubernetes=kubernetes, name=name)

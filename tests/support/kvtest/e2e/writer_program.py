@@ -25,7 +25,9 @@ from kvnode.pb import rpc_pb2
 
 PREFIX = "writer/"
 INTERVAL_S = 0.01
-CALL_TIMEOUT_S = 2.0
+CALL_TIMEOUT_S = float(os.environ.get("CALL_TIMEOUT_S", "2"))
+GONE_S = 20
+"""After such a pause the writer tries only once a second: its cluster may be gone, and tries cost CPU."""
 PAGE = 1000
 CHANNEL_OPTIONS = (
     # A node without power doesn't even reset connections. Pings detect that; otherwise it would take minutes.
@@ -99,6 +101,8 @@ class Writer:
                 self.failures += 1
                 self.last_error = f"{error.code().name}: {error.details()}"
                 connection.close()
+                if time.monotonic() - self._last_acknowledged_s > GONE_S:
+                    time.sleep(1)
                 connection = Connection(self.endpoint)
             else:
                 self._note(revision)
