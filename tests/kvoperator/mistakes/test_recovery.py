@@ -8,6 +8,7 @@ from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
     PODS,
+    SERVICES,
     STATEFUL_SETS,
 )
 from kvoperator.model import names
@@ -210,3 +211,21 @@ async def test_no_member_is_given_up_while_all_run_but_can_not_reach_each_other(
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
     await turns(world, 10)
     assert pod_uids(world) == pods
+
+
+async def test_a_lost_quorum_is_named_while_the_client_service_waits_for_authentication() -> None:
+    """Without a status, a missing Service comes back only when the members confirm that they need a login."""
+    world = await settled(auth={"managed": True})
+    administrator = Administrator(world)
+    administrator.act("replace a member in the wrong order")
+    service = world.kube.find(SERVICES, NAMESPACE, NAME)
+    assert service is not None
+    world.kube.remove(SERVICES, service)
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
+    world.run_controllers()
+    await turns(world, 30, seconds=5)
+    assert world.kube.find(SERVICES, NAMESPACE, NAME) is None
+    assert world.condition("Available")["reason"] in ("QuorumLost", "Unreachable")
+    assert f"{names.ANNOTATION_RECOVER_FROM}=demo-" in world.condition("Ready")["message"]
+    await recover(administrator)
+    assert world.kube.find(SERVICES, NAMESPACE, NAME) is not None

@@ -243,8 +243,9 @@ def _available(context: Context, decision: Decision) -> Condition:
             generation=generation,
         )
     has_service = ChildKind.CLIENT_SERVICE in observed.children
-    if observed.status.cluster_id is None or not has_service:
-        # Members may answer already, but there is no client Service yet.
+    # Members may answer before there is a client Service. But a Service that waits for authentication never
+    # comes without a quorum, and must not hide that the quorum is lost.
+    if observed.status.cluster_id is None or (not has_service and view.membership is not None):
         return condition(
             ConditionType.AVAILABLE,
             False,
