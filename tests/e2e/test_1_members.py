@@ -68,7 +68,8 @@ def test_scaling_loses_no_writes(demo: Cluster, writer: Writer, checked: None, t
             step_notes.append(notes(writer))
         assert sorted(demo.member_ids()) == [f"demo-{ordinal}" for ordinal in range(replicas)]
         claims = demo.kubernetes.list("pvc", "kvcluster.dev/cluster=demo")
-        assert len(claims) == replicas, "the volume of a removed member must be deleted"
+        kept = [claim for claim in claims if "deletionTimestamp" not in claim["metadata"]]
+        assert len(kept) == replicas, "the volume of a removed member must be deleted"
         writer.assert_nothing_lost()
 
 
@@ -135,8 +136,10 @@ def test_a_member_without_its_volume_is_replaced_by_a_new_one(
     followers = sorted(set(demo.member_ids()) - {demo.leader()})
     victim, members = followers[-1], demo.member_ids()
     with timeline.step("pod and volume deleted, replaced by a new member") as step_notes:
-        demo.kubernetes.kubectl("delete", "pvc", f"data-{victim}", "--wait=false")
-        demo.kubernetes.kubectl("delete", "pod", victim, "--wait=false")
+        # The operator reacts to the claim's deletion, and may be first to delete the pod.
+        demo.kubernetes.kubectl(
+            "delete", f"pvc/data-{victim}", f"pod/{victim}", "--wait=false", "--ignore-not-found"
+        )
         eventually(
             f"{victim} has a new member ID",
             lambda: demo.member_ids().get(victim, members[victim]) != members[victim],
@@ -167,8 +170,12 @@ def test_a_stateful_set_that_was_scaled_by_hand_is_restored(
     members = demo.member_ids()
     pods = demo.pod_uids()
     with timeline.step(f"kubectl scale sts demo --replicas={replicas}, back and settled") as step_notes:
+        # Otherwise the operator could undo the change before Kubernetes has stopped the pods.
+        demo.pause(True)
+        eventually("the operator pauses", lambda: demo.condition("Paused")["status"] == "True", 60)
         demo.kubernetes.kubectl("scale", "statefulset/demo", f"--replicas={replicas}")
-        eventually("its pods are gone", lambda: len(pods & demo.pod_uids()) <= replicas, 60)
+        eventually("its pods stop", lambda: len(pods & _staying(demo)) <= replicas, 60)
+        demo.pause(False)
         demo.wait_settled(3, REPAIR_TIMEOUT_S)
         step_notes.append(notes(writer))
     assert demo.member_ids() == members
@@ -222,6 +229,11 @@ def _uid(cluster: Cluster, pod: str) -> str | None:
     return found["metadata"]["uid"] if found else None
 
 
+def _staying(cluster: Cluster) -> set[str]:
+    found = (pod["metadata"] for pod in cluster.pods().values())
+    return {one["uid"] for one in found if "deletionTimestamp" not in one}
+
+
 def _restarts(cluster: Cluster, pod: str) -> int:
     statuses = cluster.pods()[pod]["status"].get("containerStatuses", [])
     return sum(status["restartCount"] for status in statuses)
@@ -248,9 +260,8 @@ def _assert_equal_hashes(cluster: Cluster) -> None:
         f"{name}.{cluster.name}-peers.{cluster.kubernetes.namespace}.svc:2379" for name in names
     )
     revision = json.loads(cluster.etcdctl("get", "hello", "-w", "json"))["header"]["revision"]
-    text = cluster.kubernetes.execute(
-        *("tools", "etcdctl", "--endpoints", endpoints, "endpoint", "hashkv", "--rev", str(revision)),
-        *("-w", "json"),
-    )
+    command = ("etcdctl", "--endpoints", endpoints, "endpoint", "hashkv", f"--rev={revision}", "-w", "json")
+    # A follower refuses until it has applied the revision.
+    text = eventually("all members answer", lambda: cluster.kubernetes.execute("tools", *command), 60)
     hashes = {entry["HashKV"]["hash"] for entry in json.loads(text)}
     assert len(hashes) == 1, text

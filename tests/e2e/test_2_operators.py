@@ -1,17 +1,33 @@
 """Of two operators only one acts, and without a change they write nothing."""
 
+import json
+import time
+
 import pytest
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
-from kvtest.effort import effort
+from kvtest.effort import IS_THOROUGH, effort
 
-pytestmark = pytest.mark.usefixtures("settled")
+pytestmark = pytest.mark.usefixtures("demo_at_rest")
 
 CHILDREN = "kvcluster,statefulset,pod,pvc,service,poddisruptionbudget,networkpolicy,serviceaccount,configmap"
-QUIET_S = 40
-"""Longer than two regular passes of the operator."""
+QUIET_S = 40 if IS_THOROUGH else 20
+"""A new operator makes a pass at once, and then one every 15 s."""
+
+
+@pytest.fixture(scope="module")
+def demo_at_rest(settled: Cluster) -> None:
+    """Kubernetes goes on for a moment after the cluster is Ready: it removes claims, and counts pods."""
+
+    def is_at_rest() -> bool:
+        before = _versions(settled)
+        time.sleep(3)
+        is_leaving = any("deletionTimestamp" in one["metadata"] for one in settled.kubernetes.list(CHILDREN))
+        return not is_leaving and _versions(settled) == before
+
+    eventually("nothing changes any more", is_at_rest, 120)
 
 
 def test_one_of_two_operators_holds_the_lease(release: Release):
@@ -34,7 +50,7 @@ def test_the_other_operator_takes_over_when_one_is_killed(
     with timeline.step("acting operator killed, the other acts"):
         release.kill_operators(holder)
         eventually("another operator acts", lambda: release.holder() not in (holder, ""), 60)
-    _watch_for_writes(demo, effort(QUIET_S))  # the next test watches a new operator for the whole time
+    _watch_for_writes(demo, effort(40))  # the next test watches a new operator for the whole time
     assert _versions(demo) == before
 
 
@@ -57,10 +73,9 @@ def _versions(cluster: Cluster) -> dict[str, str]:
 
 def _watch_for_writes(cluster: Cluster, seconds: int) -> None:
     """Watch the KVCluster for ``seconds``. Fails if it is written."""
-    version = cluster.resource()["metadata"]["resourceVersion"]
-    path = (
-        f"/apis/kvcluster.dev/v1beta1/namespaces/{cluster.kubernetes.namespace}/kvclusters"
-        f"?watch=1&resourceVersion={version}&timeoutSeconds={seconds}"
-    )
+    path = f"/apis/kvcluster.dev/v1beta1/namespaces/{cluster.kubernetes.namespace}/kvclusters"
+    # The version of the object itself may be too old for a watch.
+    version = json.loads(cluster.kubernetes.kubectl("get", "--raw", path))["metadata"]["resourceVersion"]
+    path += f"?watch=1&resourceVersion={version}&timeoutSeconds={seconds}"
     events = cluster.kubernetes.kubectl("get", "--raw", path, timeout_s=seconds + 30)
     assert events == ""

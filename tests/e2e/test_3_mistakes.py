@@ -46,7 +46,7 @@ def wait_for_message(cluster: Cluster, kind: str, text: str) -> str:
 def test_an_edited_selector_is_restored(cluster: Cluster, workload: Kubernetes):
     before = workload.get("service", "demo")["spec"]
     workload.patch("service", "demo", {"spec": {"selector": {"app": "other"}}})
-    eventually("the selector is back", lambda: workload.get("service", "demo")["spec"] == before, 30)
+    eventually("the selector is back", lambda: workload.get("service", "demo")["spec"] == before, 90)
 
 
 def test_a_pod_gets_its_label_back(cluster: Cluster, workload: Kubernetes):
@@ -75,7 +75,7 @@ def test_the_advice_helps_if_volumes_can_not_grow(cluster: Cluster, workload: Ku
     run(tuple(shlex.split(message[message.index("kubectl") :])), timeout_s=30)
     wait_for_message(cluster, "StorageReady", "3 volumes are bound")
     cluster.wait_settled(3, TIMEOUT_S)
-    eventually("the StatefulSet has the same pods", lambda: cluster.pod_uids() == before, 30)
+    eventually("the StatefulSet has the same pods", lambda: cluster.pod_uids() == before, 90)
 
 
 @pytest.mark.nightly

@@ -77,11 +77,7 @@ def test_a_deleted_cluster_can_be_recreated_with_its_volumes(
     assert _claims(demo) == kept
     with timeline.step("KVCluster applied again, its volumes adopted"):
         demo.create(replicas=3, storage={"size": "1Gi"})
-        eventually("the status names the volumes", lambda: _reason(demo) == "ForeignVolume", 60)
-        annotation = re.search(
-            r"kvcluster\.dev/(adopt-volumes)=([0-9a-f]+)", demo.condition("Ready")["message"]
-        )
-        assert annotation is not None
+        annotation = eventually("the status says how to adopt the volumes", lambda: _advice(demo), 90)
         demo.annotate(annotation[1], annotation[2])
         demo.wait_settled(3, 180)
     writer.assert_writes()
@@ -89,8 +85,10 @@ def test_a_deleted_cluster_can_be_recreated_with_its_volumes(
     _delete(demo)
 
 
-def _reason(cluster: Cluster) -> str:
-    return str(cluster.condition("Ready").get("reason"))
+def _advice(cluster: Cluster) -> re.Match[str] | None:
+    ready = cluster.condition("Ready")
+    message = ready["message"] if ready.get("reason") == "ForeignVolume" else ""
+    return re.search(r"kvcluster\.dev/(adopt-volumes)=([0-9a-f]+)", message)
 
 
 def _delete(cluster: Cluster) -> None:

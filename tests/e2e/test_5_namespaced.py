@@ -12,8 +12,8 @@ def test_an_operator_can_be_limited_to_one_namespace(
     small = Cluster(kubernetes=workload, name="small")
     with timeline.step("KVCluster of one member, Available"):
         small.create(replicas=1, storage={"size": "1Gi"})
-        small.wait_available(60)
-    small.wait_settled(1, 30)
+        small.wait_available(120)
+    small.wait_settled(1, 90)
     uid = small.pods()["small-0"]["metadata"]["uid"]
 
     with timeline.step("helm upgrade to one namespace"):

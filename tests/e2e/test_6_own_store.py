@@ -124,10 +124,11 @@ def test_a_quiet_watch_gets_bookmarks(witness: Witness):
     written = int(OWN.get("configmap", "counter")["metadata"]["resourceVersion"])
     assert written > begun
     assert int(raw(SECRETS)["metadata"]["resourceVersion"]) >= written
-    # The API server sends one every minute, and another shortly before the end of a watch.
-    [bookmark] = watched_up_to_a_bookmark(
-        f"{SECRETS}?watch=true&allowWatchBookmarks=true&timeoutSeconds=10&resourceVersion={begun}"
-    )
+    # The API server sends one every minute, and another in the last 2 s of a watch, unless it is too busy.
+    path = f"{SECRETS}?watch=true&allowWatchBookmarks=true&timeoutSeconds=4&resourceVersion={begun}"
+    events = eventually("a watch gets an event", lambda: OWN.kubectl("get", "--raw", path), 60)
+    bookmark = json.loads(events.splitlines()[0])
+    assert bookmark["type"] == "BOOKMARK"
     assert int(bookmark["object"]["metadata"]["resourceVersion"]) >= written
 
 
@@ -262,7 +263,10 @@ def watched_up_to_a_bookmark(path: str) -> list[JsonObject]:
 
 
 def restarts(namespace: str = "") -> dict[str, int]:
-    """Return how often the containers of each pod have been restarted, in one namespace or in all."""
+    """Return how often the containers of each pod have been restarted, in one namespace or in all.
+
+    Pods that earlier tests have deleted, or that have finished, may disappear at any time. They are left out.
+    """
     where = ("--namespace", namespace) if namespace else ("--all-namespaces",)
     pods = json.loads(OWN.kubectl("get", "pods", "-o", "json", *where))["items"]
     return {
@@ -270,6 +274,7 @@ def restarts(namespace: str = "") -> dict[str, int]:
             each["restartCount"] for each in pod["status"].get("containerStatuses", [])
         )
         for pod in pods
+        if namespace or ("deletionTimestamp" not in pod["metadata"] and pod["status"]["phase"] == "Running")
     }
 
 

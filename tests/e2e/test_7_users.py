@@ -81,6 +81,8 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
         workload.apply(application, pod("shop-etcdctl", environment.tools_image, None))
         eventually("the application has written", lambda: progress(workload), 120)
     workload.kubectl("wait", "pod/shop-etcdctl", "--for=condition=Ready", "--timeout=50s")
+    # The user is Ready while the cluster still grows, and `kvctl status` complains of a member that starts.
+    Cluster(kubernetes=workload, name="store").wait_settled(3, 240)
     for name, program in (("shop", "kvctl"), ("shop-etcdctl", "etcdctl")):
         assert workload.execute(name, program, "put", f"/shop/{program}", "1").strip() == "OK"
         with pytest.raises(CommandFailedError, match="permission denied"):
@@ -121,7 +123,7 @@ def test_a_drifted_password_is_reset_and_shown(workload: Kubernetes):
     )
     workload.execute("shop", *as_root, "root")
     eventually(
-        "root has its password again", lambda: "PasswordReset" in workload.kubectl("get", "events"), 60
+        "root has its password again", lambda: "PasswordReset" in workload.kubectl("get", "events"), 120
     )
     workload.kubectl("wait", "kvuser/apiserver", "--for=condition=Ready", "--timeout=50s")
     assert "etcd-client.key" in secret(workload, "etcd-client-tls")

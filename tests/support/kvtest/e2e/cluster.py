@@ -86,12 +86,26 @@ class Cluster:
             status.get("observedGeneration") == resource["metadata"]["generation"]
             and counts == [replicas, replicas, replicas, 0]
             and condition(resource, "Ready").get("status") == "True"
+            # Right after a fault, the status can still be the one from before it.
+            and self._serving_pods() >= replicas
         )
 
-    def etcdctl(self, *arguments: str, timeout_s: float = 30) -> str:
-        """Run etcdctl in its pod against the client Service."""
+    def _serving_pods(self) -> int:
+        return sum(
+            condition(pod, "Ready").get("status") == "True" and "deletionTimestamp" not in pod["metadata"]
+            for name, pod in self.pods().items()
+            if name.rpartition("-")[0] == self.name
+        )
+
+    def etcdctl(self, *arguments: str, timeout_s: float = 40) -> str:
+        """Run etcdctl in its pod against the client Service.
+
+        DNS and kube-proxy learn of a Service and its pods a little later than the operator. So etcdctl gets
+        the time to connect again, which gRPC does after 20 s if the first try went to a pod that is gone.
+        """
+        patience = (f"--{kind}-timeout={timeout_s * 0.75:.0f}s" for kind in ("dial", "command"))
         return self.kubernetes.execute(
-            TOOLS_POD, "etcdctl", "--endpoints", self.endpoint, *arguments, timeout_s=timeout_s
+            TOOLS_POD, "etcdctl", "--endpoints", self.endpoint, *patience, *arguments, timeout_s=timeout_s
         )
 
     def member_ids(self) -> dict[str, str]:
@@ -111,9 +125,13 @@ class Cluster:
 
     def leader(self) -> str:
         """Return the name of the leader's pod, according to the members."""
-        status = json.loads(self.etcdctl("endpoint", "status", "-w", "json"))[0]["Status"]
         names = {member_id: name for name, member_id in self.member_ids().items()}
-        return names[f"{status['leader']:x}"]
+
+        def probe() -> str | None:
+            status = json.loads(self.etcdctl("endpoint", "status", "-w", "json"))[0]["Status"]
+            return names.get(f"{status.get('leader', 0):x}")  # there is none during an election
+
+        return eventually(f"{self.name} has a leader", probe, 60)
 
     def move_leader(self, pod: str) -> None:
         """Make one member the leader. Only the current leader accepts this request."""

@@ -27,6 +27,7 @@ class Release:
             values += [f"{field}.repository={repository}", f"{field}.tag={tag}"]
         options = [word for value in (*values, *settings) for word in ("--set", value)]
         self._helm("upgrade", "--install", NAME, str(CHART), "--wait", "--timeout", "120s", *options)
+        self._wait_rolled_out()  # helm doesn't wait for the last old operator to stop acting
 
     def test(self) -> None:
         """Run the chart's own test."""
@@ -109,12 +110,15 @@ class Release:
 
     def restart(self) -> None:
         """Replace all operator pods, as an upgrade does."""
-        deployment = f"deployment/{NAME}"
-        self.kubernetes.kubectl("rollout", "restart", deployment)
-        self.kubernetes.kubectl("rollout", "status", deployment, "--timeout=90s", timeout_s=100)
+        self.kubernetes.kubectl("rollout", "restart", f"deployment/{NAME}")
+        self._wait_rolled_out()
 
     def logs(self) -> str:
-        return self.kubernetes.kubectl("logs", "-l", OPERATOR_SELECTOR, "--tail=-1")
+        """Return the logs of the present operators. One that an upgrade stops may have lost its rights."""
+        return "".join(self.kubernetes.kubectl("logs", name) for name in self.operators())
+
+    def _wait_rolled_out(self) -> None:
+        self.kubernetes.kubectl("rollout", "status", f"deployment/{NAME}", "--timeout=180s", timeout_s=190)
 
     def _helm(self, *arguments: str) -> None:
         run(("helm", *arguments, "--namespace", self.kubernetes.namespace), timeout_s=150)

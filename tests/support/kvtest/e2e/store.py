@@ -47,7 +47,9 @@ class Store:
         """Wait until every member serves."""
 
         def probe() -> bool:
-            return all(answer["health"] for answer in self._kvctl("endpoint", "health"))
+            return [answer["health"] for answer in self._kvctl("endpoint", "health")] == [True] * len(
+                self.urls
+            )
 
         eventually("all members of the store are healthy", probe, 60)
 
@@ -57,17 +59,17 @@ class Store:
         def probe() -> bool:
             answers = self._kvctl("endpoint", "hashkv", "--rev", str(self._reached_revision()))
             hashes = [answer["HashKV"] for answer in answers]
-            assert len(hashes) == len(self.urls)
-            return len({(each["hash"], each["compact_revision"]) for each in hashes}) == 1
+            kinds = {(each["hash"], each["compact_revision"]) for each in hashes}
+            return (len(hashes), len(kinds)) == (len(self.urls), 1)
 
         eventually("all members of the store have the same hash", probe, 30)
 
     def counts(self, prefix: str) -> list[int]:
-        """Return the number of keys that each member has stored itself."""
+        """Return the number of keys that each member has stored itself, once it has applied all writes."""
         counts = []
         for url in self.urls:
             done = run_kvctl(
-                [url], "get", prefix, "--prefix", "--count-only", "--consistency=s", "-w", "json"
+                [url], "get", prefix, "--prefix", "--count-only", "--command-timeout=30s", "-w", "json"
             )
             counts.append(int(json.loads(done.stdout)["count"]))
         return counts
@@ -107,7 +109,7 @@ class Store:
         return min(answer["Status"]["header"]["revision"] for answer in self._kvctl("endpoint", "status"))
 
     def _kvctl(self, *arguments: str) -> list[dict[str, Any]]:
-        done = run_kvctl(self.urls, *arguments, "-w", "json")
+        done = run_kvctl(self.urls, *arguments, "--command-timeout=20s", "-w", "json")
         answers: list[dict[str, Any]] = json.loads(done.stdout or b"[]")
         return answers
 

@@ -12,7 +12,11 @@ from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes, ev
 
 PAUSE_S = 0.2
 COUNTER = "counter"
-FOLLOW = ("get", "configmap", COUNTER, "--watch", "--output=jsonpath={.data.count}{'\\n'}")
+FOLLOW = (
+    *("get", "configmaps", f"--field-selector=metadata.name={COUNTER}"),
+    *("--watch", "--output=jsonpath={.data.count}{'\\n'}"),
+)
+"""With a name in place of the selector, kubectl would miss a change between its first read and its watch."""
 
 
 class Witness:
@@ -35,6 +39,12 @@ class Witness:
         with self._log.open("wb") as log:
             command = ("kubectl", "--namespace", self._kubernetes.namespace, *FOLLOW)
             self._watch = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        try:
+            eventually("the watch has shown the first count", self._shown, 60)
+        except AssertionError:
+            self._watch.kill()
+            self._watch.wait()
+            raise
         self._thread.start()
         return self
 
