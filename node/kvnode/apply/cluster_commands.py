@@ -17,7 +17,7 @@ from kvnode.apply.commands import (
 from kvnode.apply.errors import (
     MalformedCommandError,
 )
-from kvnode.apply.levels import ClusterLevel
+from kvnode.apply.levels import READER_LEVEL, ClusterLevel, LevelTooLowError
 from kvnode.apply.membership import (
     MemberChange,
     MemberRecord,
@@ -60,6 +60,7 @@ def member_message(record: MemberRecord) -> Member:
         peerURLs=record.peer_urls,
         clientURLs=record.client_urls,
         isLearner=record.is_learner,
+        isReader=record.is_reader,
     )
 
 
@@ -170,6 +171,8 @@ class ClusterCommands:
         except (ConfChangeFormatError, MalformedCommandError):
             return  # the request ID can't be read either, so there is nobody to answer
         refusal = self.membership.check(described)
+        if described.is_reader and self.features.level < READER_LEVEL:
+            refusal = LevelTooLowError()
         if refusal is None:
             self.membership.apply(described, self._writes)
             self.membership_changed = True

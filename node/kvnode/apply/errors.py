@@ -23,6 +23,7 @@ __all__ = [
     "NoSpaceError",
     "NotEnoughVotersError",
     "PeerUrlExistsError",
+    "ReaderPromotionError",
     "ResponseTooLargeError",
     "TooManyLearnersError",
     "TooManyOpsError",
@@ -145,6 +146,13 @@ class MemberNotLearnerError(ApplyError):
 
     code = StatusCode.FAILED_PRECONDITION
     text = "can only promote a learner member"
+
+
+class ReaderPromotionError(ApplyError):
+    """A tool that knows only etcd has taken a reader for a learner."""
+
+    code = StatusCode.FAILED_PRECONDITION
+    text = "a reader never votes and can't be promoted; remove it and add a voter"
 
 
 class TooManyLearnersError(ApplyError):

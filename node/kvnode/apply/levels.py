@@ -25,6 +25,7 @@ __all__ = [
     "COMMAND_LEVELS",
     "FEATURE_LEVEL",
     "LEVEL_KEY",
+    "READER_LEVEL",
     "ClusterLevel",
     "LevelTooHighError",
     "LevelTooLowError",
@@ -32,10 +33,12 @@ __all__ = [
 ]
 
 #: The highest level that this program understands.  Version 0.1.0 has level 0.
-#: Level 1 adds the commands FEATURE_LEVEL and FOLLOW.
+#: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers.
 FEATURE_LEVEL: Final = 1
 #: The level of each kind of command that needs more than level 0.
 COMMAND_LEVELS: Final[dict[int, int]] = {CommandKind.FOLLOW: 1}
+#: The level of a membership change that adds a reader.  Version 0.1.0 skips such a change as malformed.
+READER_LEVEL: Final = 1
 
 LEVEL_KEY: Final = meta_key("feature_level")
 

@@ -17,6 +17,7 @@ from kvnode.apply.errors import (
     MemberNotLearnerError,
     NotEnoughVotersError,
     PeerUrlExistsError,
+    ReaderPromotionError,
     TooManyLearnersError,
 )
 from kvnode.raft.types import ConfChange, ConfChangeKind, ConfState, MemberId
@@ -54,7 +55,10 @@ class MemberRecord(NamedTuple):
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
+    #: It doesn't vote.  True for readers too, because Raft treats them as learners.
     is_learner: bool
+    #: A learner that stays one, and serves all requests.
+    is_reader: bool = False
 
     def encode(self) -> bytes:
         """Return the stored value; the ID is in the key."""
@@ -64,6 +68,7 @@ class MemberRecord(NamedTuple):
                 "peer_urls": list(self.peer_urls),
                 "client_urls": list(self.client_urls),
                 "is_learner": self.is_learner,
+                **_reader_field(self.is_reader),
             }
         )
 
@@ -77,6 +82,7 @@ class MemberRecord(NamedTuple):
             tuple(fields["peer_urls"]),
             tuple(fields["client_urls"]),
             fields["is_learner"],
+            fields.get("is_reader", False),
         )
 
 
@@ -93,6 +99,8 @@ class MemberChange(NamedTuple):
     #: Set if they are known already (bootstrap, tests).  Usually the member publishes them itself later.
     name: str = ""
     client_urls: tuple[str, ...] = ()
+    #: Adds a reader, or promotes one, which only ``--force-new-cluster`` does.  Needs ``READER_LEVEL``.
+    is_reader: bool = False
 
 
 class MemberAttributes(NamedTuple):
@@ -111,6 +119,7 @@ def encode_member_change(change: MemberChange) -> ConfChange:
         "is_promotion": change.is_promotion,
         "name": change.name,
         "client_urls": list(change.client_urls),
+        **_reader_field(change.is_reader),
     }
     return ConfChange(change.kind, change.member_id, _REQUEST_ID.pack(change.request_id) + _json(context))
 
@@ -133,11 +142,14 @@ def decode_member_change(change: ConfChange) -> MemberChange:
         fields.get("is_promotion") is True,
         _text(fields.get("name")),
         _texts(fields.get("client_urls")),
+        fields.get("is_reader") is True,
     )
     if encode_member_change(decoded) != change:
         raise MalformedCommandError("not written as a member writes it")
     if decoded.is_promotion and decoded.kind is not ConfChangeKind.ADD_VOTER:
         raise MalformedCommandError("a promotion that doesn't add a voter")
+    if decoded.is_reader and not (decoded.is_promotion or decoded.kind is ConfChangeKind.ADD_LEARNER):
+        raise MalformedCommandError("a reader that is neither added as a learner nor promoted")
     return decoded
 
 
@@ -212,14 +224,24 @@ class Membership:
 
     @property
     def learners(self) -> list[MemberRecord]:
-        """The learners in order of ID."""
-        return [member for member in self.sorted() if member.is_learner]
+        """The learners that may become voters, in order of ID."""
+        return [member for member in self.sorted() if member.is_learner and not member.is_reader]
+
+    @property
+    def readers(self) -> list[MemberRecord]:
+        """The readers in order of ID."""
+        return [member for member in self.sorted() if member.is_reader]
+
+    def is_reader(self, member_id: int) -> bool:
+        member = self.get(member_id)
+        return member is not None and member.is_reader
 
     @property
     def conf_state(self) -> ConfState:
         """The membership in raft's form."""
         return ConfState(
-            tuple(member.id for member in self.voters), tuple(member.id for member in self.learners)
+            tuple(member.id for member in self.voters),
+            tuple(member.id for member in self.sorted() if member.is_learner),
         )
 
     def check(self, change: MemberChange, *, max_learners: int | None = None) -> ApplyError | None:
@@ -240,6 +262,8 @@ class Membership:
         if change.is_promotion:
             if member is None:
                 return MemberNotFoundError()
+            if member.is_reader and not change.is_reader:
+                return ReaderPromotionError()
             return None if member.is_learner else MemberNotLearnerError()
         if member is not None:
             return MemberIdExistsError()
@@ -247,6 +271,7 @@ class Membership:
             return PeerUrlExistsError()
         if (
             change.kind is ConfChangeKind.ADD_LEARNER
+            and not change.is_reader
             and max_learners is not None
             and len(self.learners) >= max_learners
         ):
@@ -270,12 +295,13 @@ class Membership:
             batch.delete(member_key(member_id))
             batch.put(removed_key(member_id), b"")
         elif change.is_promotion:
-            self._set(self.members[member_id]._replace(is_learner=False), batch)
+            self._set(self.members[member_id]._replace(is_learner=False, is_reader=False), batch)
         else:
             is_learner = change.kind is ConfChangeKind.ADD_LEARNER
-            self._set(
-                MemberRecord(member_id, change.name, change.peer_urls, change.client_urls, is_learner), batch
+            record = MemberRecord(
+                member_id, change.name, change.peer_urls, change.client_urls, is_learner, change.is_reader
             )
+            self._set(record, batch)
 
     def apply_attributes(self, attributes: MemberAttributes, batch: WriteBatch) -> None:
         """Set a member's checked attributes, in memory and in ``batch``.  A learner stays a learner."""
@@ -298,6 +324,11 @@ def write_members(batch: WriteBatch, cluster_id: int, members: Sequence[MemberRe
     batch.put(CLUSTER_ID_KEY, cluster_id.to_bytes(8, "big"))
     for member in members:
         batch.put(member_key(member.id), member.encode())
+
+
+def _reader_field(is_reader: bool) -> dict[str, bool]:
+    # Left out for other members, whose bytes must stay as version 0.1.0 writes them.
+    return {"is_reader": True} if is_reader else {}
 
 
 def _json(fields: Mapping[str, object]) -> bytes:

@@ -1172,9 +1172,12 @@ class Member(_message.Message):
     PEERURLS_FIELD_NUMBER: _builtins.int
     CLIENTURLS_FIELD_NUMBER: _builtins.int
     ISLEARNER_FIELD_NUMBER: _builtins.int
+    ISREADER_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     name: _builtins.str
     isLearner: _builtins.bool
+    isReader: _builtins.bool
+    """Not in etcd.  A reader is also marked as a learner, so that etcd's tools don't count it as a voter."""
     @_builtins.property
     def peerURLs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1187,10 +1190,11 @@ class Member(_message.Message):
         peerURLs: _abc.Iterable[_builtins.str] | None = ...,
         clientURLs: _abc.Iterable[_builtins.str] | None = ...,
         isLearner: _builtins.bool = ...,
+        isReader: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "clientURLs", b"clientURLs", "isLearner", b"isLearner", "name", b"name", "peerURLs", b"peerURLs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "clientURLs", b"clientURLs", "isLearner", b"isLearner", "isReader", b"isReader", "name", b"name", "peerURLs", b"peerURLs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1694,6 +1698,7 @@ class StatusResponse(_message.Message):
     STORAGEVERSION_FIELD_NUMBER: _builtins.int
     DBSIZEQUOTA_FIELD_NUMBER: _builtins.int
     DOWNGRADEINFO_FIELD_NUMBER: _builtins.int
+    ISREADER_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     dbSize: _builtins.int
     leader: _builtins.int
@@ -1704,6 +1709,8 @@ class StatusResponse(_message.Message):
     isLearner: _builtins.bool
     storageVersion: _builtins.str
     dbSizeQuota: _builtins.int
+    isReader: _builtins.bool
+    """Not in etcd; see Member."""
     @_builtins.property
     def header(self) -> Global___ResponseHeader: ...
     @_builtins.property
@@ -1726,10 +1733,11 @@ class StatusResponse(_message.Message):
         storageVersion: _builtins.str = ...,
         dbSizeQuota: _builtins.int = ...,
         downgradeInfo: Global___DowngradeInfo | None = ...,
+        isReader: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["downgradeInfo", b"downgradeInfo", "header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dbSize", b"dbSize", "dbSizeInUse", b"dbSizeInUse", "dbSizeQuota", b"dbSizeQuota", "downgradeInfo", b"downgradeInfo", "errors", b"errors", "header", b"header", "isLearner", b"isLearner", "leader", b"leader", "raftAppliedIndex", b"raftAppliedIndex", "raftIndex", b"raftIndex", "raftTerm", b"raftTerm", "storageVersion", b"storageVersion", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dbSize", b"dbSize", "dbSizeInUse", b"dbSizeInUse", "dbSizeQuota", b"dbSizeQuota", "downgradeInfo", b"downgradeInfo", "errors", b"errors", "header", b"header", "isLearner", b"isLearner", "isReader", b"isReader", "leader", b"leader", "raftAppliedIndex", b"raftAppliedIndex", "raftIndex", b"raftIndex", "raftTerm", b"raftTerm", "storageVersion", b"storageVersion", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

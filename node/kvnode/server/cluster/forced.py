@@ -59,7 +59,8 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
         if other.id != member_id
     ]
     if own.is_learner:
-        changes.insert(0, MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True))
+        promotion = MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True)
+        changes.insert(0, promotion._replace(is_reader=own.is_reader))
     if not changes:
         log.warning("--force-new-cluster has no effect: this member is already the only one")
         return
