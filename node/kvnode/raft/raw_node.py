@@ -65,9 +65,14 @@ class RawNode:
             leader.tick(state)
             return
         state.election_elapsed_ticks += 1
-        if state.election_elapsed_ticks >= state.election_deadline_ticks and state.is_promotable():
+        if state.election_elapsed_ticks < state.election_deadline_ticks:
+            return
+        if state.is_promotable():
             state.election_elapsed_ticks = 0
             election.campaign(state)
+        elif state.member_id in state.tracker.conf_state.learners:
+            # It never campaigns, but its clients must learn that it is cut off, and go to another member.
+            state.become_follower(state.term, NO_MEMBER)
 
     def step(self, message: Message) -> None:
         """Handle a message from another member.

@@ -67,7 +67,8 @@ class State:
         self.hub = WatchHub(self._store)
         self.auth_changes = AuthChanges(replica.applier.auth)
         self._txn_bytes = replica.applier.store.answer_limit_bytes = txn_bytes
-        self.is_learner = False
+        #: A learner refuses most requests.  A reader serves them all, so it doesn't count as a learner here.
+        self.is_learner = self.is_reader = False
         self._read_membership()
         #: Called when FOLLOW commands may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
@@ -133,7 +134,8 @@ class State:
 
     def _read_membership(self) -> None:
         record = self.applier.membership.get(self._member_id)
-        self.is_learner = record is not None and record.is_learner
+        self.is_reader = record is not None and record.is_reader
+        self.is_learner = record is not None and record.is_learner and not record.is_reader
 
     # Size.
 
