@@ -3,11 +3,20 @@
 from collections.abc import Sequence
 
 from kvnode.pb import rpc_pb2
+from kvnode.status import StatusCode
 
 from kvclient import methods
 from kvclient.connection import Connections
+from kvclient.errors import KvClientError
 
-__all__ = ["ClusterCalls"]
+__all__ = ["ClusterCalls", "role_of"]
+
+
+def role_of(member: rpc_pb2.Member, leader_id: int) -> str:
+    """Return ``leader``, ``follower``, ``learner`` or ``reader``."""
+    if leader_id == member.ID:
+        return "leader"
+    return "reader" if member.isReader else "learner" if member.isLearner else "follower"
 
 
 class ClusterCalls:
@@ -35,6 +44,22 @@ class ClusterCalls:
         """Add a member that will be started at ``peer_urls``."""
         request = rpc_pb2.MemberAddRequest(peerURLs=peer_urls, isLearner=is_learner)
         return await self._connections.unary(methods.MEMBER_ADD, request, timeout_s=timeout_s)
+
+    async def add_reader(
+        self, peer_urls: Sequence[str], *, timeout_s: float | None = None
+    ) -> rpc_pb2.MemberAddResponse:
+        """Add a reader that will be started at ``peer_urls``: it serves all requests, but never votes.
+
+        The first reader raises the cluster's feature level, so members can't go back to version 0.1.0 then.
+        """
+        request = rpc_pb2.MemberAddRequest(peerURLs=peer_urls)
+        try:
+            return await self._connections.unary(methods.READER_ADD, request, timeout_s=timeout_s)
+        except KvClientError as error:
+            if error.code is not StatusCode.UNIMPLEMENTED:
+                raise
+            text = "this server has no readers; all members must run kvcluster 0.2.0 or later"
+            raise KvClientError(text, code=error.code) from error
 
     async def remove_member(
         self, member_id: int, *, timeout_s: float | None = None

@@ -166,6 +166,7 @@ def _members(state: "ReadView") -> Iterator[Json]:
             "peer_urls": list(member.peer_urls),
             "client_urls": list(member.client_urls),
             "is_learner": member.is_learner,
+            **({"is_reader": True} if member.is_reader else {}),
         }
     for member_id in sorted(membership.removed):
         yield {"type": "removed_member", "id": f"{member_id:x}"}

@@ -54,6 +54,7 @@ MEMBER_LIST = _method(
     "Cluster", "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, is_read=True
 )
 MEMBER_ADD = _method("Cluster", "MemberAdd", rpc_pb2.MemberAddRequest, rpc_pb2.MemberAddResponse)
+READER_ADD = Method("/kvcluster.Readers/Add", MEMBER_ADD.serialize, MEMBER_ADD.deserialize, is_read=False)
 MEMBER_REMOVE = _method("Cluster", "MemberRemove", rpc_pb2.MemberRemoveRequest, rpc_pb2.MemberRemoveResponse)
 MEMBER_UPDATE = _method("Cluster", "MemberUpdate", rpc_pb2.MemberUpdateRequest, rpc_pb2.MemberUpdateResponse)
 MEMBER_PROMOTE = _method(

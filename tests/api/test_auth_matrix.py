@@ -149,6 +149,7 @@ CASES = [
     ),
     Case(LEASE + "LeaseLeases", pb.LeaseLeasesRequest(), ROOT),
     Case(CLUSTER + "MemberAdd", pb.MemberAddRequest(peerURLs=["http://127.0.0.1:1"]), ROOT),
+    Case("/kvcluster.Readers/Add", pb.MemberAddRequest(peerURLs=["http://127.0.0.1:2"]), ROOT),
     Case(CLUSTER + "MemberRemove", pb.MemberRemoveRequest(ID=1), ROOT),
     Case(CLUSTER + "MemberUpdate", pb.MemberUpdateRequest(ID=1, peerURLs=["http://127.0.0.1:1"]), ROOT),
     Case(CLUSTER + "MemberPromote", pb.MemberPromoteRequest(ID=1), ROOT),

@@ -46,7 +46,7 @@ class LateFollower:
 async def test_a_lagging_member_can_update_a_new_member() -> None:
     member = LateFollower()
     part = cast(Any, member)
-    changes = Reconfiguration(local_config(), part, part, part, part, part, MemberStats())
+    changes = Reconfiguration(local_config(), part, part, part, part, part, part, MemberStats())
     await changes.update(1, ["http://127.0.0.1:1"])
     assert member.proposals == 1
 
@@ -78,7 +78,7 @@ class Leader:
         self._methods: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
         part = cast(Any, self)
         config = local_config(max_learners=2, heartbeat_interval_ms=2, election_timeout_ms=10)
-        Reconfiguration(config, part, part, part, part, part, MemberStats())
+        Reconfiguration(config, part, part, part, part, part, part, MemberStats())
 
     def serve(self, method: str, answer: Callable[[bytes], Awaitable[bytes]]) -> None:
         self._methods[method] = answer

@@ -21,7 +21,7 @@ __all__ = ["alarm", "defrag", "help_", "move_leader", "options", "version"]
 @click.command("move-leader", cls=KvctlCommand)
 @click.argument("member_id", type=HEX_ID)
 def move_leader(member_id: int) -> None:
-    """Make the member MEMBER_ID the leader.  It must not be a learner.
+    """Make the member MEMBER_ID the leader.  It must not be a learner or a reader.
 
     kvctl finds the current leader, no matter which endpoints you give.
     """

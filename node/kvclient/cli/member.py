@@ -36,10 +36,16 @@ def list_members(consistency: str) -> None:
     "--peer-urls", required=True, metavar="URL[,URL...]", help="URLs at which other members will reach it."
 )
 @click.option("--learner", is_flag=True, help="Add it as a learner: it receives all data but doesn't vote.")
-def add(name: str, peer_urls: str, learner: bool) -> None:
+@click.option("--reader", is_flag=True, help="Add it as a reader: it serves all requests but never votes.")
+def add(name: str, peer_urls: str, learner: bool, reader: bool) -> None:
     """Add a member, and print the settings to start it with."""
     urls = _urls(peer_urls)
-    response = session().run(lambda client: client.cluster.add_member(urls, is_learner=learner))
+    if learner and reader:
+        raise click.UsageError("a member is either a --learner or a --reader")
+    if reader:
+        response = session().run(lambda client: client.cluster.add_reader(urls))
+    else:
+        response = session().run(lambda client: client.cluster.add_member(urls, is_learner=learner))
     session().printer().member_added(name, response)
 
 

@@ -7,6 +7,7 @@ from kvclient.cli.app import KvctlCommand
 from kvclient.cli.endpoint import ask_each, check_quorum
 from kvclient.cli.session import CommandFailedError, session
 from kvclient.client import Client
+from kvclient.cluster import role_of
 from kvclient.errors import KvClientError
 from kvclient.output.printer import ClusterState, MemberState
 
@@ -50,10 +51,9 @@ def _state(member: rpc_pb2.Member, answer: rpc_pb2.StatusResponse | KvClientErro
     endpoint = member.clientURLs[0]
     if isinstance(answer, KvClientError):
         return MemberState(name=member.name, role="no answer", endpoint=endpoint)
-    is_leader = answer.leader == member.ID
     return MemberState(
         name=member.name,
-        role="leader" if is_leader else "learner" if answer.isLearner else "follower",
+        role=role_of(member, answer.leader),
         endpoint=endpoint,
         version=answer.version,
         size_bytes=answer.dbSize,

@@ -9,6 +9,7 @@ from typing import Final
 from kvnode.pb import rpc_pb2
 
 from kvclient.client import Client
+from kvclient.cluster import role_of
 from kvclient.console.messages import Json, hex_id
 from kvclient.errors import KvClientError, PermissionDeniedError
 
@@ -17,6 +18,7 @@ __all__ = ["Members", "health"]
 # With the pause between two rounds, even a frozen leader is noticed within two seconds.
 _TIMEOUT_S: Final = 1.0
 _ALARM: Final = re.compile(r"alarm:\s*(\w+)")
+_SILENT: Final = ("no answer", "not started")
 
 _Answer = rpc_pb2.StatusResponse | KvClientError
 
@@ -103,7 +105,7 @@ class Members:
         if isinstance(answer, KvClientError):
             return row | {"role": "no answer", "note": answer.text}
         return row | {
-            "role": "leader" if leader == member.ID else "learner" if answer.isLearner else "follower",
+            "role": role_of(member, leader),
             "version": answer.version,
             "term": answer.raftTerm,
             "lag": max(commit_index - answer.raftAppliedIndex, 0),
@@ -117,7 +119,7 @@ class Members:
 
 def health(rows: Sequence[Json], failure: str) -> Json:
     """Return a level (good, warning or bad), a title and one sentence.  ``failure`` is that of a read."""
-    answering = sum(row["role"] not in ("no answer", "not started") for row in rows)
+    answering = sum(row["role"] not in _SILENT for row in rows)
     count = f"{answering} of {len(rows)} members answer." if len(rows) > 1 else "The only member answers."
     if not answering:
         reason = failure or next((row["note"] for row in rows if "note" in row), "")
@@ -128,7 +130,8 @@ def health(rows: Sequence[Json], failure: str) -> Json:
         return {"level": "bad", "title": title, "text": f"{count} A read failed: {failure.rstrip('.')}."}
     if any(row.get("alarms") for row in rows):
         return {"level": "bad", "title": "Alarm", "text": count}
-    if 2 * answering <= sum(not row["is_learner"] for row in rows):
+    voters = [row for row in rows if not row["is_learner"]]
+    if 2 * sum(row["role"] not in _SILENT for row in voters) <= len(voters):
         count += " The last read worked, so the others may be unreachable only from here."
     if answering < len(rows) or not has_leader:
         return {"level": "warning", "title": "Degraded", "text": count}

@@ -117,6 +117,8 @@ class FieldsPrinter(Printer):
             _field("DBSizeQuota", status.dbSizeQuota)
             _field("Leader", status.leader)
             _field("IsLearner", status.isLearner)
+            if status.isReader:
+                _field("IsReader", True)
             _field("RaftIndex", status.raftIndex)
             _field("RaftTerm", status.raftTerm)
             _field("RaftAppliedIndex", status.raftAppliedIndex)
@@ -233,6 +235,8 @@ class FieldsPrinter(Printer):
         for url in member.clientURLs:
             _field("ClientURL", url)
         _field("IsLearner", member.isLearner)
+        if member.isReader:
+            _field("IsReader", True)
         write_line("")
 
 

@@ -74,7 +74,7 @@ class MemberState:
 
     name: str
     role: str
-    """``leader``, ``follower`` or ``learner``; ``no answer`` or ``not started`` if nothing else is known."""
+    """``leader``, ``follower``, ``learner`` or ``reader``; otherwise ``no answer`` or ``not started``."""
     endpoint: str = ""
     version: str = ""
     size_bytes: int = 0

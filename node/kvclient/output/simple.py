@@ -105,12 +105,15 @@ class SimplePrinter(Printer):
             write_line(", ".join(member_row(member)))
 
     def member_added(self, name: str, response: rpc_pb2.MemberAddResponse) -> None:
-        as_learner = " as learner" if response.member.isLearner else ""
+        added = response.member
+        role = " as reader" if added.isReader else " as learner" if added.isLearner else ""
         cluster_id = response.header.cluster_id
-        write_line(f"Member {response.member.ID:>16x} added{as_learner} to cluster {cluster_id:>16x}")
+        write_line(f"Member {added.ID:>16x} added{role} to cluster {cluster_id:>16x}")
         everyone = []
         for member in response.members:
-            member_name = name if member.ID == response.member.ID else member.name
+            if member.isReader and member.ID != added.ID:
+                continue  # readers come and go, and a new member needs only the voters to join
+            member_name = name if member.ID == added.ID else member.name
             everyone += [f"{member_name}={url}" for url in member.peerURLs]
         everyone.sort()
         write_line("")

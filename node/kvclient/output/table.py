@@ -103,8 +103,12 @@ class TablePrinter(Printer):
         self._table(("LEASE",), [[f"{lease.ID:016x}"] for lease in response.leases])
 
     def members(self, response: rpc_pb2.MemberListResponse) -> None:
-        columns = ("ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER")
+        columns: tuple[str, ...] = ("ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER")
         rows = [member_row(member) for member in response.members]
+        if any(member.isReader for member in response.members):  # otherwise the columns are etcdctl's
+            columns += ("IS READER",)
+            for row, member in zip(rows, response.members, strict=True):
+                row.append(str(member.isReader).lower())
         self._table(columns, rows, least_important=("PEER ADDRS", "IS LEARNER"))
 
     def member_added(self, name: str, response: rpc_pb2.MemberAddResponse) -> None:

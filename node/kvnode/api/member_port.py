@@ -19,6 +19,7 @@ from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
+from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.follow.passing import Passing
 from kvnode.server.leases import Leases
@@ -96,6 +97,7 @@ class StatePort(Protocol):
     """The size and the upkeep of what this member has applied."""
 
     is_learner: bool
+    is_reader: bool
     auth_changes: AuthChanges
 
     @property
@@ -131,6 +133,7 @@ class MemberPort(Protocol):
     passing: Passing
     leveling: Leveling
     reconfiguration: Reconfiguration
+    readers: Readers
     leadership: Leadership
     snapshots: Snapshots
     disk: Disk

@@ -58,7 +58,7 @@ class Probes:
         self._gate = gate
         self._member = gate.member
         self.live_checks: Mapping[str, Check] = {"serializable_read": self._serializable_read}
-        self.ready_checks: Mapping[str, Check] = {
+        self._voter_checks: Mapping[str, Check] = {
             "data_corruption": self._data_corruption,
             # Not in etcd: while the disk stalls, this member can answer no writes and, soon, no reads.
             "disk_io": self._disk_io,
@@ -70,10 +70,19 @@ class Probes:
             "published": self._published,
             "not_stopping": self._not_stopping,
         }
+        # A reader judges by its reads of the last seconds, so that a single slow one doesn't fail the probe.
+        self._reader_checks: Mapping[str, Check] = {
+            **{name: check for name, check in self._voter_checks.items() if name != "linearizable_read"},
+            "caught_up": self._caught_up,
+        }
         self.health_successes = 0
         self.health_failures = 0
         #: By type (``livez`` or ``readyz``) and name of the check.
         self.check_counts: dict[tuple[str, str], CheckCounts] = {}
+
+    @property
+    def ready_checks(self) -> Mapping[str, Check]:
+        return self._reader_checks if self._member.state.is_reader else self._voter_checks
 
     @property
     def cluster_version(self) -> str:
@@ -189,6 +198,10 @@ class Probes:
     async def _non_learner(self) -> None:
         if self._member.state.is_learner:
             raise _FailedCheckError("not supported for learner")
+
+    async def _caught_up(self) -> None:
+        if problem := self._member.readers.problem:
+            raise _FailedCheckError(problem)
 
     async def _not_stopping(self) -> None:
         if self._gate.is_stopping:

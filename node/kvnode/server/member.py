@@ -22,6 +22,7 @@ from kvnode.server.cluster.joining import Joining
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.cluster.opening import open_data_dir, open_databases, read_state
+from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -109,8 +110,9 @@ class Member:
         self.leveling = Leveling(consensus, state, transport, config.feature_level_delay_s)
         self.leadership = Leadership(config, consensus, state, transport, self.leases)
         self.reconfiguration = Reconfiguration(
-            config, consensus, state, transport, calls, self.leadership, stats
+            config, consensus, state, transport, calls, self.leadership, self.leveling, stats
         )
+        self.readers = Readers(consensus, state)
         self.disk = Disk(config, consensus, state, jobs, stats)
         self._quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats)
         self._saved_index = SavedIndex(config, data, opened.log, state)
@@ -265,6 +267,8 @@ class Member:
             if member_id != self.member_id:
                 self._transport.remove_peer(member_id)
         self._joining.membership_changed()
+        if self.state.is_reader:
+            self._jobs.start("measuring this reader's lag", self.readers.measure_lag)
         if applier.is_suspect and not self.consensus.failure.is_reported:
             # In the next turn, so that this one can finish its work, such as the answer to the alarm request.
             self._loop.call_soon(

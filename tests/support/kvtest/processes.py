@@ -21,6 +21,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Self
 
@@ -107,6 +108,7 @@ class MemberProcess:
         # The metrics listener uses plain HTTP even with TLS, so that waiting needs no certificate.
         self.metrics_port = ports[2]
         self.tls = tls
+        self.is_reader = False
         self.command = tuple(command or server_command())
         self.flags: dict[str, str] = {
             "name": name,
@@ -210,6 +212,16 @@ class MemberProcess:
     def wait_serving(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until /health is true: the member has a leader and serves linearizable reads."""
         self._wait(self._is_healthy, "serves", timeout_s)
+
+    def wait_ready(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until /readyz passes. For a reader, that means that it has caught up."""
+
+        def is_ready() -> bool:
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                return self.http_get("/readyz")[0] == 200
+            return False
+
+        self._wait(is_ready, "is ready", timeout_s)
 
     def wait_listening(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until the client port accepts connections, even if there is no leader."""
@@ -412,6 +424,36 @@ class ClusterProcesses:
         member.flags["initial-cluster"] = ",".join(f"{m.name}={m.peer_url}" for m in self.members)
         return member
 
+    def add_readers(self, count: int) -> list[MemberProcess]:
+        """Add readers, start them, and wait until they are ready.
+
+        A cluster that has data needs ``feature-level-delay=0s``.
+        """
+        readers = [self.new_member() for _ in range(count)]
+        for reader in readers:
+            reader.is_reader = True
+            wait_until(partial(self._admits_reader, reader), what=f"{reader.name} is added as a reader")
+            reader.start()
+        for reader in readers:
+            reader.wait_ready()
+        return readers
+
+    def add_reader(self) -> MemberProcess:
+        return self.add_readers(1)[0]
+
+    def _admits_reader(self, reader: MemberProcess) -> bool:
+        request = rpc_pb2.MemberAddRequest(peerURLs=[reader.peer_url]).SerializeToString()
+        with self.leader()._channel() as channel:
+            try:
+                channel.unary_unary("/kvcluster.Readers/Add")(request, timeout=30.0, wait_for_ready=True)
+            except grpc.RpcError as error:
+                if "Peer URLs already exists" in error.details():
+                    return True  # an attempt that timed out has succeeded
+                if error.code() is grpc.StatusCode.UNAVAILABLE or "is not connected" in error.details():
+                    return False
+                raise
+        return True
+
     def leader(self, timeout_s: float = START_TIMEOUT_S) -> MemberProcess:
         """Wait until a member reports that it leads, and return it."""
         found: list[MemberProcess] = []
@@ -431,9 +473,11 @@ class ClusterProcesses:
         return found[0]
 
     def followers(self) -> list[MemberProcess]:
-        """Running members other than the leader."""
+        """Running members other than the leader and the readers."""
         leader = self.leader()
-        return [member for member in self.members if member is not leader and member.is_running]
+        return [
+            each for each in self.members if each is not leader and each.is_running and not each.is_reader
+        ]
 
     def print_logs(self) -> None:
         """Print the end of each log. In a fixture's teardown, pytest shows it only for a failed test."""

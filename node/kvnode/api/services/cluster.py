@@ -33,7 +33,7 @@ MAX_URLS: Final = 128
 
 
 class ClusterService:
-    """etcdserverpb.Cluster.  Its headers carry no revision."""
+    """etcdserverpb.Cluster and kvcluster.Readers.  Their headers carry no revision."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -50,11 +50,17 @@ class ClusterService:
                 unary(MemberListRequest, self.list, access=Access.ANY_USER),
             ),
             UnaryMethod("/etcdserverpb.Cluster/MemberPromote", unary(MemberPromoteRequest, self.promote)),
+            UnaryMethod("/kvcluster.Readers/Add", unary(MemberAddRequest, self.add_reader)),
         )
 
     async def add(self, request: MemberAddRequest, call: Call) -> MemberAddResponse:
         """Add a member, as a voter or as a learner; it gets an ID now and is started afterwards."""
         record = await self._member.reconfiguration.add(_checked_urls(request.peerURLs), request.isLearner)
+        return MemberAddResponse(member=member_message(record), members=self._members())
+
+    async def add_reader(self, request: MemberAddRequest, call: Call) -> MemberAddResponse:
+        """Add a member that serves all requests, but never votes."""
+        record = await self._member.reconfiguration.add_reader(_checked_urls(request.peerURLs))
         return MemberAddResponse(member=member_message(record), members=self._members())
 
     async def remove(self, request: MemberRemoveRequest, call: Call) -> MemberRemoveResponse:

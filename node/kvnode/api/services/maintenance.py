@@ -123,7 +123,8 @@ class MaintenanceService:
             raftTerm=member.consensus.node.term,
             raftAppliedIndex=member.applier.applied_index,
             dbSizeInUse=member.state.db_size_in_use_bytes,
-            isLearner=member.state.is_learner,
+            isLearner=member.state.is_learner or member.state.is_reader,
+            isReader=member.state.is_reader,
             storageVersion=str(cluster_version.version),
             # etcd uses -1 for "no quota".
             dbSizeQuota=-1 if quota_bytes is None else quota_bytes,
@@ -133,6 +134,8 @@ class MaintenanceService:
         )
         if member.consensus.node.leader_id == 0:
             response.errors.append(NoLeaderError().message)
+        elif member.state.is_reader and (problem := member.readers.problem):
+            response.errors.append(problem)
         for alarm in self._alarms(AlarmType.NONE):
             # The message as Go prints it, including the space at the end, because tools split this text.
             response.errors.append(f"memberID:{alarm.memberID} alarm:{AlarmType.Name(alarm.alarm)} ")

@@ -37,9 +37,13 @@ class Leveling:
         Raises:
             KvError: A member is not connected, or too old.
         """
-        if not self._state.applier.features.allows(kind):
+        await self.reach(COMMAND_LEVELS.get(kind, 0), waits=False)
+
+    async def reach(self, level: int, *, waits: bool) -> None:
+        """``raise_level`` as a coroutine, which does nothing if the cluster has the level already."""
+        if self._state.applier.features.level < level:
             raised: asyncio.Future[None] = self._loop.create_future()
-            self.raise_level(COMMAND_LEVELS[kind], resolver(raised), waits=False)
+            self.raise_level(level, resolver(raised), waits=waits)
             await raised
 
     def raise_level(self, level: int, done: Callable[[KvError | None], None], *, waits: bool = True) -> None:
@@ -65,10 +69,13 @@ class Leveling:
                 since_s = self._transport.connected_since_s(record.id)
             name = record.name or f"{record.id:x}"
             if understood is None or since_s is None:
+                if record.is_reader:
+                    return f"reader {name} is not connected; start it or remove it"
                 return f"member {name} is not connected"
             if understood < level:
                 return f"member {name} has level {understood}; upgrade it first"
-            newest_s = max(newest_s, since_s)
+            if not record.is_reader:  # a reader that keeps restarting would begin the delay again each time
+                newest_s = max(newest_s, since_s)
         left_s = newest_s + self._delay_s - self._loop.time()
         if left_s <= 0 or not waits:
             return ""

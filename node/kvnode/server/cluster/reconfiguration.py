@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any
 
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.errors import ApplyError, MemberNotFoundError
+from kvnode.apply.errors import ApplyError, MemberNotFoundError, ReaderPromotionError
+from kvnode.apply.levels import READER_LEVEL
 from kvnode.apply.membership import (
     MemberAttributes,
     MemberChange,
@@ -24,9 +25,10 @@ from kvnode.apply.membership import (
 from kvnode.config.node import NodeConfig
 from kvnode.raft.errors import ConfChangeError, ProposalDroppedError
 from kvnode.raft.quorum import majority
-from kvnode.raft.types import ConfChangeKind, MemberId
+from kvnode.raft.types import NO_MEMBER, ConfChangeKind, MemberId
 from kvnode.server.cluster.ids import added_member_id
 from kvnode.server.cluster.leadership import Leadership
+from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver
@@ -43,6 +45,7 @@ from kvnode.server.polling import wait_until
 from kvnode.server.ports import PeerTransport
 from kvnode.server.stats import MemberStats
 from kvnode.status import KvError, StatusCode
+from kvnode.storage.seal import FIRST_REVISION
 
 __all__ = ["Reconfiguration"]
 
@@ -71,6 +74,7 @@ class Reconfiguration:
         transport: PeerTransport,
         calls: Calls,
         leadership: Leadership,
+        leveling: Leveling,
         stats: MemberStats,
     ) -> None:
         self._config = config
@@ -79,6 +83,7 @@ class Reconfiguration:
         self._transport = transport
         self._calls = calls
         self._leadership = leadership
+        self._leveling = leveling
         self._stats = stats
         self._own_id = consensus.node.member_id
         self._loop = asyncio.get_running_loop()
@@ -95,6 +100,24 @@ class Reconfiguration:
         request = {"peer_urls": list(peer_urls), "is_learner": is_learner}
         answer = await self._on_leader("member_add", request)
         return _record(answer["member"])
+
+    async def add_reader(self, peer_urls: Sequence[str]) -> MemberRecord:
+        """Add a reader and return its record.  The first one raises the cluster's feature level.
+
+        Raises:
+            KvError: The URLs are taken, the level can't rise yet, unhealthy cluster, timeout.
+        """
+        if self._state.applier.features.level < READER_LEVEL:
+            await self._consensus.confirm_linearizable()
+            # A request that is refused anyway must not end the way back to an older version.
+            change = MemberChange(0, ConfChangeKind.ADD_LEARNER, NO_MEMBER, tuple(peer_urls), is_reader=True)
+            if refused := self._refusal(change):
+                raise refused
+            has_data = self._state.applier.store.current_revision > FIRST_REVISION
+            await self._leveling.reach(READER_LEVEL, waits=has_data)
+        # From this level on, no leader is so old that it would ignore "is_reader".
+        request = {"peer_urls": list(peer_urls), "is_learner": True, "is_reader": True}
+        return _record((await self._on_leader("member_add", request))["member"])
 
     async def remove(self, member_id: int) -> None:
         """Remove a member for good.
@@ -156,7 +179,8 @@ class Reconfiguration:
         peer_urls, is_learner = tuple(request["peer_urls"]), request["is_learner"]
         member_id = MemberId(added_member_id(peer_urls, self._config.initial_cluster_token, os.urandom(16)))
         kind = ConfChangeKind.ADD_LEARNER if is_learner else ConfChangeKind.ADD_VOTER
-        await self._propose(MemberChange(0, kind, member_id, peer_urls))
+        is_reader = request.get("is_reader", False)
+        await self._propose(MemberChange(0, kind, member_id, peer_urls, is_reader=is_reader))
         record = self._state.applier.membership.get(member_id)
         if record is None:
             raise MemberNotFoundError
@@ -181,7 +205,7 @@ class Reconfiguration:
         change = MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True)
         refused = self._refusal(change)
         record = self._state.applier.membership.get(change.member_id)
-        if record is None and refused is not None:
+        if refused is not None and (record is None or isinstance(refused, ReaderPromotionError)):
             raise refused
         status = self._consensus.node.status()
         progress = status.progress.get(MemberId(member_id))
@@ -240,10 +264,12 @@ class Reconfiguration:
                 return
 
     def _all_respond(self) -> bool:
-        """Return whether all connected members respond."""
-        progress = self._consensus.node.status().progress
+        """Return whether all connected members respond, apart from readers."""
+        progress, membership = self._consensus.node.status().progress, self._state.applier.membership
         return all(
-            member.recent_active or not self._transport.connected(member_id)
+            member.recent_active
+            or not self._transport.connected(member_id)
+            or membership.is_reader(member_id)
             for member_id, member in progress.items()
         )
 
@@ -308,4 +334,5 @@ def _record(fields: dict[str, Any]) -> MemberRecord:
         tuple(fields["peer_urls"]),
         tuple(fields["client_urls"]),
         fields["is_learner"],
+        fields.get("is_reader", False),
     )

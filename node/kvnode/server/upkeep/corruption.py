@@ -68,7 +68,9 @@ class HashUnknownError(KvError):
     text = "no hash of that index"
 
 
-def suspects(answers: Mapping[int, HashAnswer], own_id: int, voters: Collection[int]) -> list[int]:
+def suspects(
+    answers: Mapping[int, HashAnswer], own_id: int, voters: Collection[int], readers: Collection[int] = ()
+) -> list[int]:
     """Return the members whose data differs from what most voters have; ``[0]`` if no majority agrees.
 
     Learners are compared, too, but they don't count for the majority: a learner may have copied damaged data.
@@ -77,6 +79,8 @@ def suspects(answers: Mapping[int, HashAnswer], own_id: int, voters: Collection[
         answers: By member; only those with the same compact revision as ``own_id`` are compared.
         own_id: This member, which is among them.
         voters: All voters of the cluster, whether or not they answered.
+        readers: If only these differ and there is no majority, a later check decides.  A reader must not stop
+            the cluster's writes.
     """
     compact_revision = answers[own_id].compact_revision
     hashes = {member: a.hash for member, a in answers.items() if a.compact_revision == compact_revision}
@@ -86,7 +90,8 @@ def suspects(answers: Mapping[int, HashAnswer], own_id: int, voters: Collection[
     for trusted, count in counted.items():
         if count >= majority(len(voters)):
             return sorted(member for member, found in hashes.items() if found != trusted)
-    return [0]
+    others = {found for member, found in hashes.items() if member == own_id or member not in readers}
+    return [0] if len(others) > 1 else []
 
 
 class CorruptionChecks:
@@ -149,7 +154,7 @@ class CorruptionChecks:
         if revision == FIRST_REVISION:
             return
         # Retry, because the connections to the others may not be open yet.
-        answers = await self._hashes(revision, INITIAL_ANSWER_S)
+        answers = await self._hashes(revision, INITIAL_ANSWER_S, asks_readers=False)
         voters = self._state.applier.membership.conf_state.voters
         # Another member's damage must not stop this one.
         if {0, self._own_id}.intersection(suspects(answers, self._own_id, voters)):
@@ -169,8 +174,11 @@ class CorruptionChecks:
         if revision > max(self._compared, 0):
             answers = await self._check(revision)
             own = answers[self._own_id]
-            comparable = [each for each in answers.values() if each.compact_revision == own.compact_revision]
-            if len(comparable) == len(self._state.applier.membership.members):
+            compared = {
+                other for other, each in answers.items() if each.compact_revision == own.compact_revision
+            }
+            # Not until all readers have: because of one that is down, the others would hash again and again.
+            if compared.issuperset(self._others(asks_readers=False)):
                 self._compared = revision
 
     async def _check_rolling(self) -> None:
@@ -181,7 +189,8 @@ class CorruptionChecks:
         if own is None or index == self._compared_index:
             return  # that hash was dropped, or nothing new was applied
         self._compared_index = index
-        answers = await self._gather(_rolling_answer(own), "rolling_hash", index, INITIAL_ANSWER_S, 0)
+        others = self._others(asks_readers=True)
+        answers = await self._gather(_rolling_answer(own), others, "rolling_hash", index, INITIAL_ANSWER_S, 0)
         await self._raise_alarms(answers, f"index {index}")
 
     async def _answer_rolling(self, payload: bytes) -> bytes:
@@ -201,13 +210,18 @@ class CorruptionChecks:
         return _ANSWER.pack(kv_hash, compact_revision)
 
     async def _check(self, revision: int) -> dict[int, HashAnswer]:
-        answers = await self._hashes(revision, ANSWER_S)
+        answers = await self._hashes(revision, ANSWER_S, asks_readers=True)
         await self._raise_alarms(answers, f"revision {revision}")
         return answers
 
     async def _raise_alarms(self, answers: Mapping[int, HashAnswer], where: str) -> None:
-        voters = self._state.applier.membership.conf_state.voters
-        found = suspects(answers, self._own_id, voters)
+        membership = self._state.applier.membership
+        readers = [reader.id for reader in membership.readers]
+        # A member that was removed meanwhile may have been a reader.
+        answers = {
+            other: each for other, each in answers.items() if other == self._own_id or membership.get(other)
+        }
+        found = suspects(answers, self._own_id, membership.conf_state.voters, readers)
         for suspect in found:
             if (suspect, AlarmType.CORRUPT) in self._state.applier.alarms.raised():
                 continue
@@ -217,16 +231,22 @@ class CorruptionChecks:
         if not found:
             log.debug("%d members agree at %s", len(answers), where)
 
-    async def _hashes(self, revision: int, timeout_s: float) -> dict[int, HashAnswer]:
+    async def _hashes(self, revision: int, timeout_s: float, *, asks_readers: bool) -> dict[int, HashAnswer]:
         kv_hash, compact_revision, _ = await self._state.hash_kv(revision)
         own = HashAnswer(kv_hash, compact_revision)
-        return await self._gather(own, "hash_kv", revision, timeout_s, RETRIES)
+        others = self._others(asks_readers=asks_readers)
+        return await self._gather(own, others, "hash_kv", revision, timeout_s, RETRIES)
+
+    def _others(self, *, asks_readers: bool) -> list[int]:
+        members = self._state.applier.membership.members.values()
+        return [
+            each.id for each in members if each.id != self._own_id and (asks_readers or not each.is_reader)
+        ]
 
     async def _gather(
-        self, own: HashAnswer, method: str, position: int, timeout_s: float, retries: int
+        self, own: HashAnswer, others: list[int], method: str, position: int, timeout_s: float, retries: int
     ) -> dict[int, HashAnswer]:
         """Return this member's hash at a revision or index, and those of the members that answered."""
-        others = [int(each) for each in self._state.applier.membership.members if each != self._own_id]
         payload = _ASK.pack(position)
         answers = await asyncio.gather(
             *(self._ask(other, method, payload, timeout_s, retries) for other in others)
@@ -238,6 +258,8 @@ class CorruptionChecks:
         self, member_id: int, method: str, payload: bytes, timeout_s: float, retries: int
     ) -> HashAnswer | None:
         last: KvError | None = None
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + timeout_s
         for attempt in range(retries + 1):
             if attempt:
                 await asyncio.sleep(RETRY_S)
@@ -246,6 +268,8 @@ class CorruptionChecks:
                 return HashAnswer(*_ANSWER.unpack(body))
             except KvError as error:
                 last = error
+            if now_s() >= deadline_s and self._state.applier.membership.is_reader(member_id):
+                break  # a frozen reader would hold up the comparison of the voters for ten minutes
         log.info("cannot get the hash of member %x: %s", member_id, last)
         return None
 

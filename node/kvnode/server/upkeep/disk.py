@@ -1,4 +1,8 @@
-"""What a member does when its disk stalls, and when its disk or its quota is full."""
+"""What a member does when its disk stalls, and when its disk or its quota is full.
+
+A reader raises no NOSPACE alarm, because that would stop the writes of the whole cluster.  Over its quota, it
+refuses the writes of its own clients.  If its disk fills up, it ends like any member whose disk fails.
+"""
 
 import asyncio
 import logging
@@ -64,6 +68,8 @@ class Disk:
         #: The revision to which the state was compacted when it was last rewritten to free space.
         self._rewritten_revision = 0
         self._is_low = False
+        #: This member is a reader, and has refused a write because of its quota.
+        self._is_refusing = False
         #: Writes that are refused once the NOSPACE alarm is raised.
         self._over_quota: list[Callable[[KvError], None]] = []
         stats.disk_free_bytes = min(free for free, _ in self._measure_room())
@@ -93,7 +99,9 @@ class Disk:
             log.warning("the disk answers again, after %.1f s", waited_s)
         self._stats.is_disk_stalled = stalls.is_stalled
         # A cluster of one has no other member that could serve its clients, so they wait.
-        self._consensus.refuses_clients = stalls.is_stalled and len(node.conf_state.voters) > 1
+        self._consensus.refuses_clients = stalls.is_stalled and (
+            len(node.conf_state.voters) > 1 or self._state.is_reader
+        )
         node.report_fitness(is_fit=not stalls.is_stalled)
         self._consensus.wake()
 
@@ -133,22 +141,29 @@ class Disk:
             if not self._is_low:
                 log.warning("the disk has %d bytes free, less than the reserve of %d bytes", free, reserve)
             self._is_low = True
-            self._raise_no_space("the disk is nearly full")
+            if not self._state.is_reader:
+                self._raise_no_space("the disk is nearly full")
         elif free >= reserve * RESERVE_FREE_TIMES:
             self._is_low = False
         if self._consensus.node.is_leader:
             self._clear_alarms_of_removed()
         if not self._config.nospace_auto_disarm:
             return
-        if (self._own_id, AlarmType.NOSPACE) in self._state.applier.alarms.raised(AlarmType.NOSPACE):
+        if self._has_alarm or (self._state.is_reader and (self._is_low or self._is_refusing)):
             self._make_room(free)
+
+    @property
+    def _has_alarm(self) -> bool:
+        return (self._own_id, AlarmType.NOSPACE) in self._state.applier.alarms.raised(AlarmType.NOSPACE)
 
     def _make_room(self, free_bytes: int) -> None:
         """Clear this member's alarm, or rewrite the state if a compaction has left space to free."""
         quota, store = self._state.quota_bytes, self._state.applier.store
         is_within_quota = quota is None or self._state.used_bytes < quota * QUOTA_FREE_PART
         if is_within_quota and not self._is_low:
-            self._propose(AlarmRequest.DEACTIVATE, self._own_id, "there is enough space again")
+            self._is_refusing = False
+            if self._has_alarm:
+                self._propose(AlarmRequest.DEACTIVATE, self._own_id, "there is enough space again")
         elif (
             store.compacted_revision > self._rewritten_revision
             and not store.is_compacting
@@ -162,6 +177,15 @@ class Disk:
     def over_quota(self, refuse: Callable[[KvError], None]) -> None:
         """Raise the NOSPACE alarm, and then refuse a write: as with etcd, its client must find the alarm."""
         if self._state.applier.alarms.has_no_space:  # one member's alarm is enough
+            refuse(NoSpaceError())
+            return
+        if self._state.is_reader:
+            if not self._is_refusing:
+                log.warning(
+                    "the state has reached --quota-backend-bytes=%s: this reader refuses to add data",
+                    self._state.quota_bytes,
+                )
+            self._is_refusing = True
             refuse(NoSpaceError())
             return
         self._over_quota.append(refuse)
@@ -178,7 +202,7 @@ class Disk:
 
     def _raise_no_space(self, reason: str) -> None:
         """Raise the NOSPACE alarm for this member, unless it is raised already."""
-        if (self._own_id, AlarmType.NOSPACE) not in self._state.applier.alarms.raised(AlarmType.NOSPACE):
+        if not self._has_alarm:
             self._propose(AlarmRequest.ACTIVATE, self._own_id, reason)
 
     def _clear_alarms_of_removed(self) -> None:

@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from kvnode.apply.applier import Applier
 from kvnode.apply.commands import CommandKind, encode_as_user, encode_command, encode_lease_ids
 from kvnode.apply.genesis import write_genesis
+from kvnode.apply.levels import READER_LEVEL, encode_level
 from kvnode.apply.membership import (
     MemberAttributes,
     MemberChange,
@@ -73,7 +74,7 @@ class LocalMember:
         self.cluster_id = CLUSTER_ID
         self.leader_id = MEMBER_ID
         self.term = 2
-        self.is_learner = False
+        self.is_learner = self.is_reader = False
         self.is_published = True
         self.stats = MemberStats()
         self.memory = MemoryBudget(self.config.memory_limit_bytes)
@@ -83,10 +84,12 @@ class LocalMember:
         self.leases: Any = SimpleNamespace(renew=self._renew_lease, time_to_live=self._lease_time_to_live)
         self.reconfiguration: Any = SimpleNamespace(
             add=self._add_member,
+            add_reader=self._add_reader,
             remove=self._remove_member,
             update=self._update_member,
             promote=self._promote_member,
         )
+        self.readers: Any = SimpleNamespace(problem="", lag_s=0.0, missing_entries=dict)
         self.leadership: Any = SimpleNamespace(move_to=self._move_leader)
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)
         self.disk: Any = SimpleNamespace(stalled_s=0.0)
@@ -183,6 +186,13 @@ class LocalMember:
         kind = ConfChangeKind.ADD_LEARNER if is_learner else ConfChangeKind.ADD_VOTER
         self._change(MemberChange(1, kind, member_id, tuple(peer_urls)))
         return self.applier.membership.members[member_id]
+
+    async def _add_reader(self, peer_urls: Sequence[str]) -> MemberRecord:
+        members = self.applier.membership.members
+        await self.propose_and_wait(CommandKind.FEATURE_LEVEL, encode_level(READER_LEVEL, members))
+        member_id = MemberId(MEMBER_ID + len(members))
+        self._change(MemberChange(1, ConfChangeKind.ADD_LEARNER, member_id, tuple(peer_urls), is_reader=True))
+        return members[member_id]
 
     async def _remove_member(self, member_id: int) -> None:
         self._change(MemberChange(1, ConfChangeKind.REMOVE, MemberId(member_id)))

@@ -1,0 +1,30 @@
+"""Metrics of readers."""
+
+from collections.abc import Iterator
+
+from kvnode.api.member_port import MemberPort
+from kvnode.rpc.metrics.text import Family, gauge, labelled
+
+__all__ = ["reader_metrics"]
+
+
+def reader_metrics(member: MemberPort) -> Iterator[Family]:
+    is_reader, readers = member.state.is_reader, member.readers
+    yield gauge("kvnode_readers", "Readers in the cluster.", len(member.applier.membership.readers))
+    yield gauge("kvnode_is_reader", "Whether this member is a reader.", is_reader)
+    yield gauge(
+        "kvnode_reader_caught_up",
+        "Whether this member is a reader that has caught up with the leader.",
+        is_reader and not readers.problem,
+    )
+    yield gauge(
+        "kvnode_reader_lag_seconds",
+        "This reader has everything that was committed this long ago; measured twice a second. 0 on others.",
+        readers.lag_s if is_reader else 0,
+    )
+    yield labelled(
+        "gauge",
+        "kvnode_reader_lag_entries",
+        "Committed log entries that a reader has not acknowledged. Only the leader reports it.",
+        [((("To", f"{reader_id:x}"),), count) for reader_id, count in readers.missing_entries().items()],
+    )

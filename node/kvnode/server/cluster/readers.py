@@ -1,0 +1,87 @@
+"""How far readers lag.  A reader measures its own lag, which decides whether it is ready for clients.
+
+It makes a linearizable read now and then.  Once that is answered, the reader has everything that was
+committed when the read began.  So one measurement covers a slow disk, a slow network and a lost leader.
+"""
+
+import asyncio
+import logging
+
+from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.state import State
+from kvnode.status import KvError
+
+__all__ = ["Readers"]
+
+#: Pause between two of a reader's own reads.  Each costs the leader one round of heartbeats at most.
+CHECK_S = 0.5
+#: A reader that lags by this much is no longer ready.  It is longer than an election takes, which would
+#: otherwise take all readers out of service at once.
+MAX_LAG_S = 5.0
+#: A reader is ready once a read takes at most QUICK_S.  After it has lagged, it needs QUICK_COUNT such reads
+#: in a row, so that a reader at the limit of its speed doesn't come and go.
+QUICK_S = 1.0
+QUICK_COUNT = 4
+
+log = logging.getLogger(__name__)
+
+
+class Readers:
+    """What one member knows about the lag of readers: its own, or as the leader that of all."""
+
+    def __init__(self, consensus: Consensus, state: State) -> None:
+        self._consensus = consensus
+        self._state = state
+        self._now_s = asyncio.get_running_loop().time
+        #: When the last answered read began.
+        self._confirmed_s = self._now_s()
+        #: Quick reads that this reader still needs to be ready.
+        self._missing_count = 1
+
+    @property
+    def lag_s(self) -> float:
+        """This reader has everything that was committed this long ago."""
+        return self._now_s() - self._confirmed_s
+
+    @property
+    def problem(self) -> str:
+        """Why clients should avoid this reader; empty if it has caught up."""
+        if not self._missing_count and self.lag_s < MAX_LAG_S:
+            return ""
+        if not self._consensus.node.leader_id:
+            return "this reader has no leader"
+        return f"this reader is catching up; it lags by up to {self.lag_s:.1f} s"
+
+    async def measure_lag(self) -> None:
+        """Keep ``lag_s`` and ``problem`` up to date, for as long as this member is a reader."""
+        while self._state.is_reader:
+            begun_s = self._now_s()
+            try:
+                await self._consensus.confirm_linearizable()
+            except KvError:
+                self._count(is_quick=False)
+            else:
+                self._count(is_quick=self._now_s() - begun_s <= QUICK_S)
+                self._confirmed_s = begun_s
+            await asyncio.sleep(CHECK_S)
+
+    def _count(self, *, is_quick: bool) -> None:
+        if not self._missing_count:
+            if self.lag_s >= MAX_LAG_S:
+                log.warning("this reader has fallen %.1f s behind, and is not ready for clients", self.lag_s)
+                self._missing_count = QUICK_COUNT
+        elif not is_quick:
+            self._missing_count = QUICK_COUNT
+        else:
+            self._missing_count -= 1
+            if not self._missing_count:
+                log.info("this reader has caught up")
+
+    def missing_entries(self) -> dict[int, int]:
+        """Return how many committed entries each reader lacks.  Empty unless this member leads."""
+        status = self._consensus.node.status()
+        return {
+            member_id: max(status.commit_index - progress.match_index, 0)
+            for member_id, progress in status.progress.items()
+            if self._state.applier.membership.is_reader(member_id)
+        }
