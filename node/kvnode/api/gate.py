@@ -184,11 +184,10 @@ class Gate:
     def encoded_header(self, revision: int) -> bytes:
         """Return a complete header as field 1 of a serialized response."""
         term = self.member.consensus.node.term
-        if self._encoded_of != (revision, term):
-            header = self._ids + b"\x18" + varint(revision)
-            if term:
-                header += b"\x20" + varint(term)
-            self._encoded = b"\x0a" + varint(len(header)) + header
+        if self._encoded_of[0] != revision or self._encoded_of[1] != term:
+            last = b"\x20" + varint(term) if term else b""
+            header = b"%b\x18%b%b" % (self._ids, varint(revision), last)
+            self._encoded = b"\x0a%b%b" % (varint(len(header)), header)
             self._encoded_of = (revision, term)
         return self._encoded
 

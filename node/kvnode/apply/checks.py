@@ -51,7 +51,7 @@ __all__ = [
 PUT_OVERHEAD_BYTES = 256
 
 #: A ``max_ops`` for ``check_txn`` that no entry reaches.
-UNLIMITED_OPS = 2**32
+UNLIMITED_OPS: Final = 2**32
 #: A transaction may have this many times ``max_ops`` comparisons and operations, in all levels and branches
 #: together.  etcd limits only each level, so 57 KB can contain thousands of operations there.
 NESTED_FACTOR: Final = 16

@@ -38,6 +38,7 @@ _M = TypeVar("_M", bound=Message)
 
 #: kind, request ID, payload length.
 COMMAND_HEADER: Final = struct.Struct(">BQI")
+_pack_header: Final = COMMAND_HEADER.pack
 
 #: Auth revision, length of the user name, kind of the inner command.
 _AS_USER: Final = struct.Struct(">QIB")
@@ -109,7 +110,7 @@ class CommandKind(IntEnum):
 
 def encode_command(kind: CommandKind, request_id: int, payload: bytes) -> bytes:
     """Return one encoded command.  To get an entry's data, join any number of them."""
-    return COMMAND_HEADER.pack(kind, request_id, len(payload)) + payload
+    return _pack_header(kind, request_id, len(payload)) + payload
 
 
 def decode_commands(data: bytes) -> Iterator[tuple[int, int, bytes]]:

@@ -17,7 +17,7 @@ import struct
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import accumulate, chain
+from itertools import chain
 from typing import Final, TypeAlias
 
 from kvnode.mvcc.revision import MAIN_SHIFT
@@ -42,9 +42,9 @@ _VERSION_BITS: Final = 26
 _VERSIONS: Final = 1 << _VERSION_BITS
 _MAINS: Final = 1 << (64 - MAIN_SHIFT)
 
-_OFFSET: Final = struct.Struct("<I")
+_pack_offset: Final = struct.Struct("<I").pack
 #: A record up to the key.
-_HEAD: Final = struct.Struct("<QQI")
+_pack_head: Final = struct.Struct("<QQI").pack
 _HEAD_BYTES: Final = 20
 _LENGTH_OFFSET: Final = 16
 _SIZES: Final = [bytes((size,)) for size in range(256)]
@@ -113,16 +113,9 @@ class KeyBlocks:
             return _facts(block, at)
         size = block[0]
         offset_at = 1 + 4 * position
-        block = b"".join(
-            (
-                _SIZES[size + 1],
-                block[1:offset_at],
-                _OFFSET.pack(len(block) - 1 - 4 * size),
-                block[offset_at:],
-                _head(key, facts),
-                key,
-            )
-        )
+        offset: bytes = _pack_offset(len(block) - 1 - 4 * size)
+        before, after = block[1:offset_at], block[offset_at:]
+        block = b"%b%b%b%b%b%b" % (_SIZES[size + 1], before, offset, after, _head(key, facts), key)
         group.blocks[block_at] = block
         group.hints[hash(key) & (_HINTS - 1)] = block_at << 6 | position
         group.count += 1
@@ -319,9 +312,13 @@ def _merge(group: _Group, block_at: int) -> None:
 
 def _pack(records: list[bytes]) -> bytes:
     """Return a block."""
+    offsets = []
+    offset = 0
+    for record in records:
+        offsets.append(offset)
+        offset += len(record)
     size = len(records)
-    offsets = list(accumulate(map(len, records), initial=0))
-    return b"".join((_SIZES[size], struct.pack(f"<{size}I", *offsets[:size]), *records))
+    return b"%b%b%b" % (_SIZES[size], struct.pack(f"<{size}I", *offsets), b"".join(records))
 
 
 def _records(block: bytes) -> list[bytes]:
@@ -366,7 +363,7 @@ def _find(block: bytes, position: int, key: bytes) -> int:
 def _head(key: bytes, facts: Facts) -> bytes:
     """Return a record up to the key."""
     packed, create_revision, version = facts
-    return _HEAD.pack(packed, create_revision << _VERSION_BITS | version, len(key))
+    return _pack_head(packed, create_revision << _VERSION_BITS | version, len(key))
 
 
 def _facts(block: bytes, at: int) -> Facts:

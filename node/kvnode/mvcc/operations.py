@@ -21,6 +21,8 @@ class Operations:
     """
 
     __slots__ = (
+        "_last_key",
+        "_last_s",
         "applied_s",
         "clock",
         "compacted",
@@ -40,6 +42,9 @@ class Operations:
         self.clock = clock
         #: Durations of commands, by kind and success.
         self.applied_s: dict[tuple[int, bool], Histogram] = {}
+        #: The entry of ``applied_s`` that was used last, because most commands are like the one before.
+        self._last_key = (-1, False)
+        self._last_s = Histogram(_DURATIONS_S)
         #: Durations of ranges.
         self.range_s = Histogram(_DURATIONS_S)
         self.range_failed_s = Histogram(_DURATIONS_S)
@@ -63,8 +68,9 @@ class Operations:
 
     def applied(self, kind: int, succeeded: bool, took_s: float) -> None:
         """Count one command."""
-        key = (kind, succeeded)
-        histogram = self.applied_s.get(key)
-        if histogram is None:
-            histogram = self.applied_s[key] = Histogram(_DURATIONS_S)
-        histogram.observe(took_s)
+        if kind != self._last_key[0] or succeeded != self._last_key[1]:
+            key = self._last_key = (kind, succeeded)
+            if key not in self.applied_s:
+                self.applied_s[key] = Histogram(_DURATIONS_S)
+            self._last_s = self.applied_s[key]
+        self._last_s.observe(took_s)

@@ -65,24 +65,19 @@ def encode_record(
     key: bytes, create_revision: int, mod_revision: int, version: int, value: bytes, lease: int
 ) -> bytes:
     """Return a serialized KeyValue.  ``key`` and the revisions are never zero; value and lease may be."""
-    size, value_size = len(key), len(value)
     mod = varint(mod_revision)
-    parts = [
-        b"\x0a",
-        _SHORT[size] if size < 0x4000 else varint(size),
+    # mypyc compiles this to one allocation and a copy of each part, which is much faster than ``join``.
+    return b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b%b" % (
+        varint(len(key)),
         key,
-        b"\x10",
         mod if create_revision == mod_revision else varint(create_revision),
-        b"\x18",
         mod,
-        b"\x20",
-        _SHORT[version] if version < 0x4000 else varint(version),
-    ]
-    if value_size:
-        parts += (b"\x2a", _SHORT[value_size] if value_size < 0x4000 else varint(value_size), value)
-    if lease:
-        parts += (b"\x30", varint(lease))
-    return b"".join(parts)
+        varint(version),
+        b"\x2a" if value else b"",
+        varint(len(value)) if value else b"",
+        value,
+        b"\x30" + varint(lease) if lease else b"",
+    )
 
 
 def value_offset(record: bytes, value: bytes, lease: int) -> int:

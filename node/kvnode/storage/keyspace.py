@@ -103,10 +103,10 @@ _SEAL: Final = struct.Struct(">cQB")
 _SEAL_MARK: Final = 0xFF
 _SEAL_KEY_BYTES: Final = _SEAL.size
 
-_pack_id = _ID.pack
-_pack_revision = _REVISION.pack
-_pack_seal = _SEAL.pack
-_unpack_revision = _REVISION.unpack_from
+_pack_id: Final = _ID.pack
+_pack_revision: Final = _REVISION.pack
+_pack_seal: Final = _SEAL.pack
+_unpack_revision: Final = _REVISION.unpack_from
 
 
 def log_entry_key(index: int) -> bytes:

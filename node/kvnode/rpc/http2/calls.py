@@ -16,7 +16,7 @@ from urllib.parse import quote_from_bytes
 from kvnode.api.port import RpcError, StreamHandler, UnaryHandler
 from kvnode.base.pieces import add_piece
 from kvnode.base.turn import CANCEL_S
-from kvnode.rpc.http2.frames import ErrorCode
+from kvnode.rpc.http2.frames import ErrorCode, uint32_at
 from kvnode.rpc.http2.header_blocks import literal
 from kvnode.rpc.http2.requests import RequestHead
 from kvnode.rpc.http2.stream import Stream
@@ -219,7 +219,7 @@ class Call(Stream):
         limit_bytes = self.connection.limits.max_message_bytes
         while stop - start >= PREFIX_BYTES:
             body = start + PREFIX_BYTES
-            size_bytes = int.from_bytes(data[start + 1 : body], "big")
+            size_bytes = uint32_at(data, start + 1)
             if size_bytes > limit_bytes:
                 raise MessageTooLargeError(size_bytes, limit_bytes)
             end = body + size_bytes
@@ -365,7 +365,7 @@ class UnaryStream(Call):
             not self._pieces
             and stop - start >= PREFIX_BYTES
             and not data[start]
-            and int.from_bytes(data[start + 1 : start + PREFIX_BYTES], "big") == stop - start - PREFIX_BYTES
+            and uint32_at(data, start + 1) == stop - start - PREFIX_BYTES
             and stop - start <= self.connection.limits.max_message_bytes
         ):
             self._serve(data[start + PREFIX_BYTES : stop])
@@ -574,7 +574,7 @@ class MessageStream(Call):
             not self._pieces
             and size >= PREFIX_BYTES
             and not data[start]
-            and int.from_bytes(data[start + 1 : start + PREFIX_BYTES], "big") == size - PREFIX_BYTES
+            and uint32_at(data, start + 1) == size - PREFIX_BYTES
             and size <= self.connection.limits.max_message_bytes
         ):
             self._messages.append(data[start + PREFIX_BYTES : stop])

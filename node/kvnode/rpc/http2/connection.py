@@ -33,7 +33,7 @@ from kvnode.rpc.http2.frames import (
 )
 from kvnode.rpc.http2.pings import Keepalive
 from kvnode.rpc.http2.receiver import Receiver
-from kvnode.rpc.http2.sender import DEFAULT_WINDOW_BYTES, Host, Sender
+from kvnode.rpc.http2.sender import DEFAULT_WINDOW_BYTES, UNREPORTED_BYTES, Host, Sender
 from kvnode.rpc.sockets import discard_unsent
 from kvnode.rpc.stopping import is_list
 from kvnode.server.unexpected import unexpected
@@ -301,6 +301,7 @@ class Connection:
             self.sender.send(frame(PING, 0, 0, PING_OF_KEEPALIVE))
         if self.limits.max_age_s > 0 and self._leaves_s <= now_s:
             self.drain()
+        self.sender.report_memory(UNREPORTED_BYTES)
 
     # About the client.
 

@@ -33,6 +33,7 @@ __all__ = [
     "goaway",
     "reset",
     "settings",
+    "uint32_at",
     "window_update",
 ]
 
@@ -101,6 +102,11 @@ class Setting:
 def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
     size = len(payload)
     return FRAME_HEAD.pack(size >> 16, size & 0xFFFF, kind, flags, stream_id) + payload
+
+
+def uint32_at(data: bytes, at: int) -> int:
+    """Return a big-endian number.  Compiled, this is much faster than ``int.from_bytes`` or ``struct``."""
+    return data[at + 3] + 256 * (data[at + 2] + 256 * (data[at + 1] + 256 * data[at]))
 
 
 def settings(values: dict[int, int]) -> bytes:

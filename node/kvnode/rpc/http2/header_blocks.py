@@ -266,7 +266,7 @@ class AnswerHeaders:
     Blocks must be sent in the order in which they were requested here.
     """
 
-    __slots__ = ("_entries", "_prefix", "_table_bytes", "head", "is_settled", "ok")
+    __slots__ = ("_entries", "_prefix", "_table_bytes", "head", "head_start", "is_settled", "ok", "ok_start")
 
     def __init__(self) -> None:
         #: The smallest table size that the client has asked for.
@@ -278,6 +278,9 @@ class AnswerHeaders:
         self.is_settled = False
         self.head = b""
         self.ok = b""
+        #: The heads of their frames up to the stream's ID: length, type and flags.
+        self.head_start = b""
+        self.ok_start = b""
 
     def resize(self, table_bytes: int) -> None:
         """Apply the table size from the client's settings."""
@@ -320,6 +323,8 @@ class AnswerHeaders:
             self.head, self.ok, self.is_settled = _STATUS_200 + _PLAIN_CONTENT_TYPE, _PLAIN_OK, True
         elif self._entries == 2:
             self.head, self.ok, self.is_settled = _STATUS_200 + _SECOND, _FIRST, True
+        self.head_start = len(self.head).to_bytes(3, "big") + b"\x01\x04"  # HEADERS, END_HEADERS
+        self.ok_start = len(self.ok).to_bytes(3, "big") + b"\x01\x05"  # also END_STREAM
 
     def plain(self, block: bytes) -> bytes:
         """Return a block of literals, after a pending update of the table's size."""

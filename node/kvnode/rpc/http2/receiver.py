@@ -15,7 +15,6 @@ from kvnode.rpc.http2.frames import (
     DATA,
     END_HEADERS,
     END_STREAM,
-    FRAME_HEAD,
     FRAME_HEAD_BYTES,
     GOAWAY,
     HEADERS,
@@ -35,6 +34,7 @@ from kvnode.rpc.http2.frames import (
     ErrorCode,
     Setting,
     frame,
+    uint32_at,
     window_update,
 )
 from kvnode.rpc.http2.header_blocks import DEFAULT_TABLE_BYTES, BlockCache, BlockReader
@@ -124,20 +124,17 @@ class Receiver:
         sender = self._sender
         streams = sender.streams
         is_turn_over = False
-        unpack = FRAME_HEAD.unpack_from
-        head: tuple[int, int, int, int, int]  # annotated, so that mypyc compares them as native integers
         while end - position >= FRAME_HEAD_BYTES and not is_turn_over:
-            head = unpack(data, position)
-            high, low, kind, flags, stream_id = head
-            length = high << 16 | low
+            length = uint32_at(data, position) >> 8
             if length > MIN_MAX_FRAME_BYTES:
                 raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"frame too large: {length} bytes")
             start = position + FRAME_HEAD_BYTES
             stop = start + length
             if stop > end:
                 break
+            kind, flags = data[position + 3], data[position + 4]
+            stream_id = uint32_at(data, position + 5) & MAX_STREAM_ID
             position = stop
-            stream_id &= MAX_STREAM_ID
             if kind == DATA and length and not self._block_stream and not flags & PADDED:
                 # The fast path for nearly all data; `_take_data` handles the rest.
                 stream = streams.get(stream_id)
@@ -426,7 +423,7 @@ class Receiver:
         if stop - start != 4:
             raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE with an invalid size")
         self._allowance.charge(1)
-        size_bytes = int.from_bytes(data[start:stop], "big") & MAX_WINDOW_BYTES
+        size_bytes = uint32_at(data, start) & MAX_WINDOW_BYTES
         if stream_id == 0:
             if not size_bytes:
                 raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE with increment 0")

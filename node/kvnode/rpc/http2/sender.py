@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kvnode.rpc.http2.settings import Limits
     from kvnode.rpc.http2.stream import Stream
 
-__all__ = ["DEFAULT_WINDOW_BYTES", "MAX_FRAME_BYTES", "Host", "Sender"]
+__all__ = ["DEFAULT_WINDOW_BYTES", "MAX_FRAME_BYTES", "UNREPORTED_BYTES", "Host", "Sender"]
 
 logger = logging.getLogger(__name__)
 
@@ -51,6 +51,9 @@ STALLED_BYTES: Final = 2**20
 RESETS_REMEMBERED: Final = 256
 #: Smaller changes in the memory of streams and requests are not reported, so that a put causes no report.
 UNREPORTED_BYTES: Final = 12 * 1024
+#: Up to this much stays charged for ended streams until the next upkeep, because a busy client soon opens new
+#: ones.  Otherwise each burst of ten requests would cause two reports, which take 2 % of a put's time.
+ENDED_STREAMS_BYTES: Final = 64 * 1024
 
 
 class Host:
@@ -212,25 +215,19 @@ class Sender:
         self.send_window -= size_bytes
         self._out_bytes += size_bytes
         id_bytes = stream.id_bytes
-        head, ok = headers.head, headers.ok
         self._out.append(
-            b"".join(
-                (
-                    len(head).to_bytes(3, "big"),
-                    b"\x01\x04",
-                    id_bytes,
-                    head,
-                    size_bytes.to_bytes(3, "big"),
-                    b"\x00\x00",
-                    id_bytes,
-                    b"\0",
-                    (size_bytes - 5).to_bytes(4, "big"),
-                    payload,
-                    len(ok).to_bytes(3, "big"),
-                    b"\x01\x05",
-                    id_bytes,
-                    ok,
-                )
+            b"%b%b%b%b\x00\x00%b\x00%b%b%b%b%b"
+            % (
+                headers.head_start,
+                id_bytes,
+                headers.head,
+                size_bytes.to_bytes(3, "big"),
+                id_bytes,
+                (size_bytes - 5).to_bytes(4, "big"),
+                payload,
+                headers.ok_start,
+                id_bytes,
+                headers.ok,
             )
         )
         self.has_sent_since_ping = True
@@ -465,7 +462,7 @@ class Sender:
             else:
                 stream.writable()
 
-    def report_memory(self) -> None:
+    def report_memory(self, ended_streams_bytes: int = ENDED_STREAMS_BYTES) -> None:
         """Charge what the client makes this server hold.  This may close the connection."""
         share = self.share
         if share is None:
@@ -474,7 +471,7 @@ class Sender:
         if (
             not 0 <= request_bytes - self._reported_request_bytes < UNREPORTED_BYTES
             or self.answer_bytes != self._reported_answer_bytes
-            or not -UNREPORTED_BYTES < self.open_bytes - self._reported_open_bytes < UNREPORTED_BYTES
+            or not -ended_streams_bytes < self.open_bytes - self._reported_open_bytes < UNREPORTED_BYTES
         ):
             self._reported_open_bytes = self.open_bytes
             self._reported_request_bytes = request_bytes

@@ -75,6 +75,7 @@ class Proposals:
         self._limit_bytes = limit_bytes or self.LIMIT_BYTES
         self._on_error = on_error
         self._session = session << 32
+        self._last_id = self._session | 0xFFFFFFFF
         self._timeout_s = timeout_s
         self._counter = 0
         self._waiting: dict[int, _Waiting] = {}
@@ -96,7 +97,7 @@ class Proposals:
 
     def is_local(self, request_id: int) -> bool:
         """Return whether this process issued the ID."""
-        return request_id >> 32 == self._session >> 32
+        return self._session <= request_id <= self._last_id
 
     def next_id(self) -> int:
         self._counter += 1
