@@ -1,16 +1,17 @@
-"""Recognizes the two most common writes without parsing them: a plain put, and an update by Kubernetes.
+"""Recognizes the most common writes without parsing them: a plain put, and a transaction of plain puts.
 
-Nearly all writes of a kube-apiserver have this form: if a key's mod revision is N, put the key, else read it.
-Parsing and checking these requests with protobuf is slow, and every member would have to do it.
+Nearly all writes of a kube-apiserver are such transactions: if a key's mod revision is N, put the key, else
+read it.  Parsing and checking these requests with protobuf is slow, and every member would have to do it.
 
-Only the usual encoding is recognized.  Any other request is parsed, with the same result.
+Only valid requests in the usual encoding are recognized.  Any other request is parsed, with the same result.
 """
 
 from typing import Final
 
+from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.records import length_prefixed
 
-__all__ = ["read_put", "read_update"]
+__all__ = ["Update", "read_put", "read_puts", "read_update"]
 
 #: The tags of fields 1, 2 and 3, if they contain bytes or a message.
 _FIRST: Final = 0x0A
@@ -21,11 +22,92 @@ _TARGET_MOD: Final = b"\x10\x02"
 _MOD_REVISION: Final = 0x30
 
 
+class Update:
+    """A transaction that puts different keys, perhaps only if one key has a certain mod revision."""
+
+    __slots__ = ("compared_key", "keys", "mod_revision", "value_bounds")
+
+    def __init__(self) -> None:
+        #: Empty if the transaction compares nothing.
+        self.compared_key = b""
+        self.mod_revision = 0
+        self.keys: list[bytes] = []
+        #: Where each key's value begins and ends in the payload: two numbers for each key.
+        self.value_bounds: list[int] = []
+
+
 def read_put(payload: bytes) -> tuple[bytes, int]:
-    """Return the key and the value's offset.  The key is empty if the put has options or no value."""
-    key_at, key_end = _field(payload, 0, _FIRST)  # PutRequest.key
+    """Return the key and the value's offset.  The key is empty unless the put is plain.
+
+    A plain put has a value, no options, and a key of at most ``LONG_KEY_BYTES``.
+    """
+    return _plain_put(payload, 0, len(payload))
+
+
+def read_puts(payload: bytes, max_ops: int) -> Update | None:
+    """Recognize a transaction of at most ``max_ops`` plain puts.  Return None for other requests."""
+    size = len(payload)
+    update = Update()
+    end = 0
+    if size and payload[0] == _FIRST:
+        at, compare_end = _field(payload, 0, _FIRST)  # TxnRequest.compare
+        if payload[at : at + 2] != _TARGET_MOD:
+            return None
+        key_at, key_end = _field(payload, at + 2, _THIRD)  # Compare.key
+        update.mod_revision, end = _number(payload, key_end, _MOD_REVISION, 8)
+        if end != compare_end or key_at == key_end:
+            return None
+        update.compared_key = payload[key_at:key_end]
+    keys = update.keys
+    while end < size and payload[end] == _SECOND:
+        at, end = _field(payload, end, _SECOND)  # TxnRequest.success
+        at, put_end = _field(payload, at, _SECOND)  # RequestOp.request_put
+        key, value_at = _plain_put(payload, at, end)
+        if not key or put_end != end or len(keys) >= max_ops:
+            return None
+        keys.append(key)
+        update.value_bounds.append(value_at)
+        update.value_bounds.append(end)
+    if not keys or (len(keys) > 1 and len(set(keys)) < len(keys)):
+        return None
+    if end < size:
+        # TxnRequest.failure, RequestOp.request_range and RangeRequest.key.
+        read = b"\x0a" + length_prefixed(b"\x0a" + length_prefixed(update.compared_key))
+        if not update.compared_key or payload[end:] != b"\x1a" + length_prefixed(read):
+            return None
+    return update
+
+
+def _plain_put(payload: bytes, start: int, stop: int) -> tuple[bytes, int]:
+    """``read_put`` for a part of the payload."""
+    key_at, key_end = _field(payload, start, _FIRST)  # PutRequest.key
     value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
-    return payload[key_at:key_end] if end == len(payload) else b"", value_at
+    is_plain = end == stop and stop <= len(payload) and key_end - key_at <= LONG_KEY_BYTES
+    return payload[key_at:key_end] if is_plain else b"", value_at
+
+
+def _field(payload: bytes, at: int, tag: int) -> tuple[int, int]:
+    """Return where the content of a field begins and ends.  If there is none, both are past the end."""
+    size, at = _number(payload, at, tag, 4)
+    return at, at + size
+
+
+def _number(payload: bytes, at: int, tag: int, max_bytes: int) -> tuple[int, int]:
+    """Return the varint after a tag, and where it ends.  If there is none, that place is past the end."""
+    size = len(payload)
+    if at < size and payload[at] == tag:
+        number = 0
+        weight = 1  # mypyc compiles ``<<`` to a function call
+        stop = min(size, at + 1 + max_bytes)
+        at += 1
+        while at < stop:
+            octet = payload[at]
+            at += 1
+            number += (octet & 0x7F) * weight
+            if octet < 0x80:
+                return number, at
+            weight *= 0x80
+    return 0, size + 1
 
 
 def read_update(payload: bytes) -> tuple[bytes, int, bytes]:
@@ -51,22 +133,3 @@ def read_update(payload: bytes) -> tuple[bytes, int, bytes]:
         if payload[end:] != failure:
             return other
     return key, mod_revision, payload[value_at:end]
-
-
-def _field(payload: bytes, at: int, tag: int) -> tuple[int, int]:
-    """Return where the content of a field begins and ends.  If there is none, both are past the end."""
-    size, at = _number(payload, at, tag, 4)
-    return at, at + size
-
-
-def _number(payload: bytes, at: int, tag: int, max_bytes: int) -> tuple[int, int]:
-    """Return the varint after a tag, and where it ends.  If there is none, that place is past the end."""
-    size = len(payload)
-    if at < size and payload[at] == tag:
-        number = 0
-        for count in range(min(max_bytes, size - at - 1)):
-            octet = payload[at + 1 + count]
-            number |= (octet & 0x7F) << 7 * count
-            if octet < 0x80:
-                return number, at + 2 + count
-    return 0, size + 1

@@ -1,0 +1,44 @@
+"""The answer to a write that only puts keys, without protobuf's objects.
+
+Such an answer says nothing but a revision.  Building, serializing and freeing it as a message would take a
+tenth of a put's time, and more for a transaction.
+"""
+
+from google.protobuf.message import Message
+
+from kvnode.mvcc.records import varint
+from kvnode.pb.rpc_pb2 import PutResponse, TxnResponse
+
+__all__ = ["Written", "as_message"]
+
+
+class Written:
+    """Stands for a ``PutResponse``, or for the ``TxnResponse`` of ``txn_puts`` puts that have succeeded."""
+
+    __slots__ = ("revision", "txn_puts")
+
+    def __init__(self, revision: int, txn_puts: int) -> None:
+        self.revision = revision
+        self.txn_puts = txn_puts
+
+    def encoded(self, header: bytes) -> bytes:
+        """Return the serialized response.  ``header`` is its first field, with tag and length."""
+        if not self.txn_puts:
+            return header
+        put = _bare_header(self.revision)
+        # TxnResponse.responses and ResponseOp.response_put, after TxnResponse.succeeded.
+        op = b"\x1a%b\x12%b%b" % (varint(len(put) + 2), varint(len(put)), put)
+        return b"%b\x10\x01%b" % (header, op * self.txn_puts)
+
+
+def as_message(response: Message | Written) -> Message:
+    """Return any response as a message.  Its header has only the revision."""
+    if not isinstance(response, Written):
+        return response
+    data = response.encoded(_bare_header(response.revision))
+    return TxnResponse.FromString(data) if response.txn_puts else PutResponse.FromString(data)
+
+
+def _bare_header(revision: int) -> bytes:
+    number = varint(revision)
+    return b"\x0a%b\x18%b" % (varint(len(number) + 1), number)
