@@ -71,7 +71,8 @@ class ConsensusPort(Protocol):
         """Put a command through the log; never raises.
 
         ``done`` is called exactly once: with the response when the command was applied here, or with a
-        ``KvError``, such as a timeout.  The response's header contains only the revision.
+        ``KvError``, such as a timeout.  The response's header contains only the revision.  The response to
+        plain puts may be a ``Written``.
 
         The command is refused if ``caller`` (from ``Gate.caller``) has no permission for it when it is
         applied.  It is None if the member itself proposes the command, or if auth is off.

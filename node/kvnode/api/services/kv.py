@@ -35,7 +35,8 @@ from kvnode.apply.checks import (
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.txn import check_comparisons, execute_read_txn
-from kvnode.apply.updates import read_put, read_update
+from kvnode.apply.updates import read_put, read_puts
+from kvnode.apply.written import Written
 from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.pb.rpc_pb2 import (
@@ -119,7 +120,7 @@ class KvService:
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
-        if 0 < len(read_put(payload)[0]) <= LONG_KEY_BYTES:  # a plain put is always valid
+        if read_put(payload)[0]:  # a plain put is always valid
             self._propose(CommandKind.PUT, payload, call)
             return
         request = PutRequest.FromString(payload)
@@ -140,7 +141,7 @@ class KvService:
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
         self._gate.check_service(call)
-        if 0 < len(read_update(payload)[0]) <= LONG_KEY_BYTES:
+        if read_puts(payload, self._max_txn_ops) is not None:
             self._propose(CommandKind.TXN, payload, call)
             return
         check_txn_size(payload, self._max_txn_ops)
@@ -233,8 +234,10 @@ class KvService:
             raise RequestTooLargeError
         caller = self._gate.caller(call) if self._member.applier.auth.is_enabled else None
 
-        def done(result: Message | KvError) -> None:
-            if isinstance(result, KvError):
+        def done(result: Message | Written | KvError) -> None:
+            if isinstance(result, Written):
+                call.reply(result.encoded(self._gate.encoded_header(result.revision)))
+            elif isinstance(result, KvError):
                 call.fail(result.code, result.message)
             elif then is not None:
                 then(result)

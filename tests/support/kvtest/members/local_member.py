@@ -23,6 +23,7 @@ from kvnode.apply.membership import (
     encode_member_attributes,
     encode_member_change,
 )
+from kvnode.apply.written import as_message
 from kvnode.auth.caller import Caller
 from kvnode.cli.assemble import assemble
 from kvnode.cli.flags import read_command_line
@@ -155,7 +156,7 @@ class LocalMember:
         self.propose(kind, payload, results.append, caller)
         if isinstance(results[0], KvError):
             raise results[0]
-        return results[0]  # type: ignore[no-any-return]
+        return as_message(results[0])
 
     async def confirm_linearizable(self) -> None:
         waiter: asyncio.Future[KvError | None] = self._loop.create_future()
