@@ -8,11 +8,14 @@ from collections.abc import Iterator
 import hypothesis.strategies as st
 import pytest
 from hypothesis import given
-from kvnode.apply.checks import UNLIMITED_OPS, guarded_puts
-from kvnode.apply.updates import read_put, read_update
+from kvnode.apply.checks import UNLIMITED_OPS, check_txn, guarded_puts
+from kvnode.apply.updates import read_put, read_puts
+from kvnode.apply.written import Written
+from kvnode.mvcc.key_index import LONG_KEY_BYTES
+from kvnode.mvcc.records import length_prefixed
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.status import KvError
-from kvtest.members.state_machine import StateMachine
+from kvtest.members.state_machine import Raw, StateMachine, kind_of
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b""])
 SMALL = st.integers(-1, 5)
@@ -66,7 +69,7 @@ def _as_range(compare: rpc.Compare) -> rpc.Compare:
     return changed
 
 
-def _outcome(machine: StateMachine, request: rpc.TxnRequest) -> object:
+def _outcome(machine: StateMachine, request: rpc.PutRequest | rpc.TxnRequest | Raw) -> object:
     (result,) = machine.batch(request)
     return (type(result), str(result)) if isinstance(result, KvError) else result
 
@@ -111,8 +114,85 @@ def test_a_write_of_kube_apiserver_goes_the_short_way(
 ) -> None:
     update = b"k" * key_bytes, mod_revision, b"v" * value_bytes
     request = _update(*update, reads)
-    assert read_update(request.SerializeToString()) == update
+    assert _recognized(request.SerializeToString()) == request
     assert guarded_puts(request, 128) == [request.success[0].request_put]
+
+
+def _puts(*pairs: tuple[bytes, bytes]) -> rpc.TxnRequest:
+    return rpc.TxnRequest(success=[{"request_put": {"key": key, "value": value}} for key, value in pairs])
+
+
+def _recognized(payload: bytes, max_ops: int = 128) -> rpc.TxnRequest | None:
+    """Return what ``read_puts`` takes a payload for. Only protobuf says whether there is a read."""
+    update = read_puts(payload, max_ops)
+    if update is None:
+        return None
+    bounds = update.value_bounds
+    values = [payload[start:stop] for start, stop in zip(bounds[::2], bounds[1::2], strict=True)]
+    request = _puts(*zip(update.keys, values, strict=True))
+    if update.compared_key:
+        request.compare.add(key=update.compared_key, target=rpc.Compare.MOD, mod_revision=update.mod_revision)
+        if rpc.TxnRequest.FromString(payload).failure:
+            request.failure.add().request_range.key = update.compared_key
+    return request
+
+
+def _guarded(key: bytes, mod_revision: int, reads: bool, puts: rpc.TxnRequest) -> rpc.TxnRequest:
+    update = _update(key, mod_revision, b"", reads)
+    return rpc.TxnRequest(compare=update.compare, success=puts.success, failure=update.failure)
+
+
+VALUES = st.sampled_from([b"x", b"y" * 200, b""])
+PLAIN_PUTS = st.lists(st.tuples(KEYS, VALUES), max_size=4).map(lambda pairs: _puts(*pairs))
+PLAIN_WRITES = st.one_of(
+    st.builds(rpc.PutRequest, key=KEYS, value=VALUES),
+    PLAIN_PUTS,
+    st.builds(_guarded, KEYS, SMALL, st.booleans(), PLAIN_PUTS),
+)
+
+
+@given(st.lists(PLAIN_WRITES, max_size=8), st.sampled_from([False, False, True]))
+def test_a_recognized_write_ends_like_a_parsed_one(
+    requests: list[rpc.PutRequest | rpc.TxnRequest], is_full: bool
+) -> None:
+    recognized, parsed = StateMachine(), StateMachine()
+    for machine in (recognized, parsed):
+        machine.do(rpc.LeaseGrantRequest(ID=1, TTL=60))
+        machine.put(b"a", lease=1)
+        if is_full:
+            machine.do(rpc.AlarmRequest(action="ACTIVATE", memberID=machine.member_id, alarm="NOSPACE"))
+    for request in requests:
+        payload = request.SerializeToString() + b"\x78\x01"  # with a field that protobuf ignores
+        assert read_puts(payload, UNLIMITED_OPS) is None
+        assert not read_put(payload)[0]
+        assert _outcome(recognized, request) == _outcome(parsed, Raw(kind_of(request), payload))
+    ends = []
+    for machine in (recognized, parsed):
+        machine.expire(1)
+        operations = machine.applier.store.operations
+        ends.append((machine.dump(), operations.puts, operations.put_bytes, operations.txns))
+    assert ends[0] == ends[1]
+
+
+@pytest.mark.parametrize("revision", [2, 127, 128, 2**14, 2**63 - 1])
+@pytest.mark.parametrize("txn_puts", [0, 1, 128])
+def test_the_answer_to_plain_puts_has_the_bytes_that_protobuf_makes(revision: int, txn_puts: int) -> None:
+    header = rpc.ResponseHeader(cluster_id=2**64 - 1, member_id=7, revision=revision, raft_term=3)
+    put = rpc.ResponseOp(response_put={"header": {"revision": revision}})
+    of_txn = rpc.TxnResponse(header=header, succeeded=True, responses=[put] * txn_puts)
+    expected = of_txn if txn_puts else rpc.PutResponse(header=header)
+    encoded = Written(revision, txn_puts).encoded(b"\x0a" + length_prefixed(header.SerializeToString()))
+    assert encoded == expected.SerializeToString()
+
+
+def test_writes_that_need_further_checks_are_not_recognized() -> None:
+    three = _puts((b"a", b"1"), (b"b", b"2"), (b"k" * LONG_KEY_BYTES, b"3"))
+    assert _recognized(three.SerializeToString(), 3) == three
+    assert _recognized(three.SerializeToString(), 2) is None
+    assert _recognized(_puts((b"a", b"1"), (b"b", b"2"), (b"a", b"3")).SerializeToString()) is None
+    too_long = _puts((b"k" * (LONG_KEY_BYTES + 1), b"1"))
+    assert _recognized(too_long.SerializeToString()) is None
+    assert not read_put(too_long.success[0].request_put.SerializeToString())[0]
 
 
 def _mutations(usual: bytes) -> Iterator[bytes]:
@@ -123,12 +203,21 @@ def _mutations(usual: bytes) -> Iterator[bytes]:
                 yield usual[:at] + new + rest
 
 
-@pytest.mark.parametrize("reads", [False, True])
-def test_whatever_is_taken_for_an_update_means_the_same_to_protobuf(reads: bool) -> None:
-    for payload in _mutations(_update(b"k", 300, b"\x18\x01\x18\x01", reads).SerializeToString()):
-        if (update := read_update(payload))[0]:
-            parsed = rpc.TxnRequest.FromString(payload)
-            assert parsed == _update(*update, bool(parsed.failure)), payload
+@pytest.mark.parametrize(
+    "usual",
+    [
+        _update(b"k", 300, b"\x18\x01\x18\x01", False),
+        _update(b"k", 300, b"\x18\x01\x18\x01", True),
+        _puts((b"k", b"\x18\x01"), (b"l", b"\x12\x00")),
+    ],
+    ids=["update", "update or read", "two puts"],
+)
+def test_whatever_is_taken_for_an_update_means_the_same_to_protobuf(usual: rpc.TxnRequest) -> None:
+    assert _recognized(usual.SerializeToString()) == usual
+    for payload in _mutations(usual.SerializeToString()):
+        if (request := _recognized(payload)) is not None:
+            assert rpc.TxnRequest.FromString(payload) == request, payload
+            check_txn(request, 128)
 
 
 @pytest.mark.parametrize("value", [b"\x18\x01\x20\x01", b"v" * 128], ids=["like options", "long"])

@@ -14,7 +14,7 @@ from kvnode.rpc.http2 import frames as h2
 from kvnode.rpc.http2 import server as server_module
 from kvnode.rpc.http2.allowance import Allowance
 from kvnode.rpc.http2.frames import ErrorCode, Setting, frame, reset, settings, window_update
-from kvnode.rpc.http2.sender import PORTION_BYTES, TURN_PORTIONS
+from kvnode.rpc.http2.sender import ENDED_STREAMS_BYTES, PORTION_BYTES, TURN_PORTIONS, UNREPORTED_BYTES
 from kvnode.rpc.http2.server import Http2Server
 from kvnode.status import StatusCode
 from kvtest.http2_wire import (
@@ -322,6 +322,25 @@ async def test_idle_streams_are_refused_once_they_and_their_headers_take_too_muc
     assert "not enough memory" in dict(refused.headers)["grpc-message"]
     client.hang_up()
     assert small_server.memory.budget.held_bytes == 0
+
+
+@pytest.mark.parametrize("count", [30, 200])
+async def test_ended_streams_stay_charged_only_if_they_are_few_and_only_until_the_upkeep(
+    small_server: Http2Server, count: int
+) -> None:
+    [client] = await greeted(small_server, 1)
+    streams = small_server.memory.budget.streams
+    idle_bytes = streams.held_bytes
+    opened = [client.open(grpc_head(SILENT), is_last=False) for _ in range(count)]
+    while len(client.connection.sender.streams) < count:
+        await turns(1)
+    assert streams.held_bytes > idle_bytes + UNREPORTED_BYTES
+    client.send(b"".join(h2.reset(each, ErrorCode.CANCEL) for each in opened))
+    while client.connection.sender.streams:
+        await turns(1)
+    assert streams.held_bytes < idle_bytes + ENDED_STREAMS_BYTES
+    small_server.do_upkeep()
+    assert streams.held_bytes < idle_bytes + UNREPORTED_BYTES
 
 
 async def test_the_host_that_holds_most_pays_even_if_its_connections_are_small(

@@ -43,8 +43,9 @@ from kvnode.apply.levels import COMMAND_LEVELS, ClusterLevel, LevelTooLowError
 from kvnode.apply.permissions import Permissions
 from kvnode.apply.position import read_applied
 from kvnode.apply.txn import execute_branch, write_branch
-from kvnode.apply.updates import read_put, read_update
+from kvnode.apply.updates import Update, read_put, read_puts
 from kvnode.apply.writes import KeyWriter
+from kvnode.apply.written import Written
 from kvnode.auth.store import AuthStore
 from kvnode.base.steps import Step, Steps, finish, sort_in_steps
 from kvnode.lease.errors import LeaseNotFoundError
@@ -86,7 +87,7 @@ from kvnode.storage.errors import StorageCorruptError, StorageError
 
 __all__ = ["STEP_S", "AppliedBatch", "Applier", "ApplyResult", "BrokenCommandError"]
 
-ApplyResult: TypeAlias = Message | KvError
+ApplyResult: TypeAlias = Message | Written | KvError
 #: A batch with more operations or bytes is written in another thread: 50,000 operations take 40 ms.
 LARGE_BATCH: Final = 10_000
 LARGE_BATCH_BYTES: Final = 8 * 2**20
@@ -99,6 +100,8 @@ BATCH_RESPONSE_BYTES: Final = 2 * MAX_RESPONSE_BYTES
 MIN_RESPONSE_BYTES: Final = 32 * 1024
 #: Errors that no command causes: the disk or the machine failed, and the member must stop.
 _FATAL: Final = (StorageError, OSError, MemoryError)
+_HEADER_BYTES: Final[int] = COMMAND_HEADER.size
+_unpack_header: Final = COMMAND_HEADER.unpack_from
 
 
 class AppliedBatch(NamedTuple):
@@ -271,12 +274,14 @@ class Applier:
                 break
             index, term = self._index, _ = entry.index, entry.term
             if entry.kind is EntryKind.CONF_CHANGE:
+                answers: list[tuple[int, Message | KvError]] = []
                 try:
-                    self._cluster.conf_change(entry.data, self.is_local, results, conf_changes)
+                    self._cluster.conf_change(entry.data, self.is_local, answers, conf_changes)
                 except _FATAL:
                     raise
                 except Exception as error:
                     raise self._broken(0, len(entry.data), error) from error
+                results.extend(answers)
             elif entry.data:
                 batch.begin_entry(index, entry.data)
                 position = self._commands(entry.data, 0, results)
@@ -371,8 +376,7 @@ class Applier:
         begun_s = clock()
         until_s = self._step_until_s
         as_user = int(CommandKind.AS_USER)
-        unpack = COMMAND_HEADER.unpack_from
-        header_size: int = COMMAND_HEADER.size
+        header_size = _HEADER_BYTES
         end = len(data)
         kind: int  # annotated, so that mypyc compares them as native integers
         length: int
@@ -380,7 +384,7 @@ class Applier:
             start = position + header_size
             if start > end:
                 break  # too short for a command
-            kind, request_id, length = unpack(data, position)
+            kind, request_id, length = _unpack_header(data, position)
             position = start + length
             wants_answer = is_local(request_id)
             try:
@@ -403,7 +407,9 @@ class Applier:
             if kind == as_user and length > AS_USER_KIND_OFFSET and position <= end:
                 kind = data[start + AS_USER_KIND_OFFSET]  # count the command inside
             ended_s = clock()
-            operations.applied(kind, not isinstance(result, KvError), ended_s - begun_s)
+            # Compiled, the first two tests are much faster than the last.
+            succeeded = result is None or isinstance(result, Written) or not isinstance(result, KvError)
+            operations.applied(kind, succeeded, ended_s - begun_s)
             if ended_s > until_s:
                 self._is_late = True
                 return position
@@ -421,19 +427,18 @@ class Applier:
     def _put(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes or self._cluster.has_no_space:
             return self._alarm_error()
-        response = PutResponse() if wants_answer else None
         key, value_at = read_put(payload)
         if key:
             self._writer.set(key, payload[value_at:], 0)
-            if response is not None:
-                response.header.revision = self.store.read_revision
-        else:
-            request = parse(PutRequest, payload)
-            check_put(request)
-            refusal = self._writer.refusal(request)
-            if refusal is not None:
-                return refusal
-            self._writer.put(request, response)
+            revision = self.store.commit()
+            return Written(revision, 0) if wants_answer else None
+        request = parse(PutRequest, payload)
+        check_put(request)
+        refusal = self._writer.refusal(request)
+        if refusal is not None:
+            return refusal
+        response = PutResponse() if wants_answer else None
+        self._writer.put(request, response)
         self.store.commit()
         return response
 
@@ -453,13 +458,12 @@ class Applier:
     def _txn(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
             return self._alarm_error()
-        key, mod_revision, value = read_update(payload)
-        if (
-            key
-            and not self._cluster.has_no_space
-            and self.store.index.latest(key) >> MAIN_SHIFT == mod_revision
+        update = None if self._cluster.has_no_space else read_puts(payload, UNLIMITED_OPS)
+        if update is not None and (
+            not update.compared_key
+            or self.store.index.latest(update.compared_key) >> MAIN_SHIFT == update.mod_revision
         ):
-            return self._update(key, value, wants_answer)
+            return self._update(update, payload, wants_answer)
         request = parse(TxnRequest, payload)
         puts = guarded_puts(request, UNLIMITED_OPS)
         if puts is None:
@@ -474,15 +478,15 @@ class Applier:
                 return self._put_in_txn(puts, wants_answer)
         return self._in_steps(self._txn_steps(request, wants_answer))
 
-    def _update(self, key: bytes, value: bytes, wants_answer: bool) -> ApplyResult | None:
-        """Run a transaction that ``read_update`` has recognized, and whose comparison holds."""
-        self._writer.set(key, value, 0)
+    def _update(self, update: Update, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        """Run a transaction that ``read_puts`` has recognized, and whose comparison holds."""
+        bounds = update.value_bounds
+        for number, key in enumerate(update.keys):
+            self._writer.set(key, payload[bounds[2 * number] : bounds[2 * number + 1]], 0)
+        if len(update.keys) > 1:
+            self.store.operations.txns += 1
         revision = self.store.commit()
-        if not wants_answer:
-            return None
-        response = TxnResponse(succeeded=True)
-        response.header.revision = response.responses.add().response_put.header.revision = revision
-        return response
+        return Written(revision, len(update.keys)) if wants_answer else None
 
     def _put_in_txn(self, puts: list[PutRequest], wants_answer: bool) -> ApplyResult | None:
         """Run a transaction that only puts keys; ``_txn_steps`` would take up to three times as long."""

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from kvnode.apply.commands import CommandKind, decode_as_user, decode_authenticate, parse
 from kvnode.apply.errors import MalformedCommandError
 from kvnode.apply.permissions import Permissions
+from kvnode.apply.written import Written
 from kvnode.auth.caller import ANONYMOUS, MEMBER, Caller
 from kvnode.auth.errors import (
     AuthFailedError,
@@ -28,7 +29,7 @@ from kvnode.storage.engine import WriteBatch
 
 __all__ = ["CHANGING_USERS", "AuthCommands", "AuthDisabled", "AuthEvent", "TokenAssigned", "UserInvalidated"]
 
-_Result: TypeAlias = Message | KvError | None
+_Result: TypeAlias = Message | Written | KvError | None
 _Handler: TypeAlias = Callable[[bytes, bool], _Result]
 
 #: The kinds of commands that change users and roles, or turn auth on or off.

@@ -11,7 +11,7 @@ from typing import Final
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.records import length_prefixed
 
-__all__ = ["Update", "read_put", "read_puts", "read_update"]
+__all__ = ["Update", "read_put", "read_puts"]
 
 #: The tags of fields 1, 2 and 3, if they contain bytes or a message.
 _FIRST: Final = 0x0A
@@ -108,28 +108,3 @@ def _number(payload: bytes, at: int, tag: int, max_bytes: int) -> tuple[int, int
                 return number, at
             weight *= 0x80
     return 0, size + 1
-
-
-def read_update(payload: bytes) -> tuple[bytes, int, bytes]:
-    """Return the key, the expected mod revision and the new value.  The key is empty for other requests."""
-    other = b"", 0, b""
-    at, compare_end = _field(payload, 0, _FIRST)  # TxnRequest.compare
-    if payload[at : at + 2] != _TARGET_MOD:
-        return other
-    at, end = _field(payload, at + 2, _THIRD)  # Compare.key
-    key = payload[at:end]
-    mod_revision, end = _number(payload, end, _MOD_REVISION, 8)
-    if end != compare_end:
-        return other
-    at, success_end = _field(payload, end, _SECOND)  # TxnRequest.success
-    at, put_end = _field(payload, at, _SECOND)  # RequestOp.request_put
-    key_at, key_end = _field(payload, at, _FIRST)  # PutRequest.key
-    value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
-    if not end == put_end == success_end <= len(payload) or payload[key_at:key_end] != key:
-        return other
-    if end < len(payload):
-        # TxnRequest.failure and RequestOp.request_range.  A RangeRequest has its key where a PutRequest does.
-        failure = b"\x1a" + length_prefixed(b"\x0a" + length_prefixed(payload[at:key_end]))
-        if payload[end:] != failure:
-            return other
-    return key, mod_revision, payload[value_at:end]

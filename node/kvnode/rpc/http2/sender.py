@@ -31,7 +31,14 @@ if TYPE_CHECKING:
     from kvnode.rpc.http2.settings import Limits
     from kvnode.rpc.http2.stream import Stream
 
-__all__ = ["DEFAULT_WINDOW_BYTES", "MAX_FRAME_BYTES", "UNREPORTED_BYTES", "Host", "Sender"]
+__all__ = [
+    "DEFAULT_WINDOW_BYTES",
+    "ENDED_STREAMS_BYTES",
+    "MAX_FRAME_BYTES",
+    "UNREPORTED_BYTES",
+    "Host",
+    "Sender",
+]
 
 logger = logging.getLogger(__name__)
 

@@ -16,6 +16,7 @@ from google.protobuf.message import Message as ProtobufMessage
 
 from kvnode.apply.commands import CommandKind, encode_as_user
 from kvnode.apply.levels import COMMAND_LEVELS
+from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import MEMBER, Caller
 from kvnode.config.node import NodeConfig
 from kvnode.raft.errors import ImpossibleMessageError
@@ -228,9 +229,9 @@ class Consensus:
         Raises:
             KvError: The request's error.
         """
-        response: asyncio.Future[ProtobufMessage] = self._loop.create_future()
+        response: asyncio.Future[ProtobufMessage | Written] = self._loop.create_future()
         self.propose(kind, payload, resolver(response), caller)
-        return await response
+        return as_message(await response)
 
     async def confirm_linearizable(self) -> None:
         """``linearizable`` as a coroutine, for rare calls.  These work even while clients' reads are refused.

@@ -10,6 +10,7 @@ from kvnode.apply.applier import AppliedBatch, Applier, ApplyResult
 from kvnode.apply.commands import CommandKind, encode_as_user, encode_command, encode_lease_ids
 from kvnode.apply.genesis import GENESIS_INDEX, write_genesis
 from kvnode.apply.membership import MemberChange, MemberRecord, encode_member_change
+from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.mvcc.store import DROPPED_KEY
@@ -139,8 +140,12 @@ class StateMachine:
         return result
 
     def feed(self, *entries: Entry) -> AppliedBatch:
-        """Apply entries as one batch."""
+        """Apply entries as one batch. All responses come as messages."""
         applied = self.applier.apply(entries)
+        applied.results[:] = [
+            (request_id, as_message(result) if isinstance(result, Written) else result)
+            for request_id, result in applied.results
+        ]
         self.batches.append(applied)
         return applied
 
@@ -194,4 +199,4 @@ def _is_seal(key: bytes) -> bool:
 def _unwrap(result: ApplyResult) -> Message:
     if isinstance(result, KvError):
         raise result
-    return result
+    return as_message(result)

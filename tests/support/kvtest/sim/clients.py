@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from google.protobuf.message import Message
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.following import FillingError
+from kvnode.apply.written import Written, as_message
 from kvnode.auth.records import ROOT
 from kvnode.lease.errors import LeaseExistsError
 from kvnode.pb import rpc_pb2 as rpc
@@ -156,6 +157,8 @@ class SimClients:
             answers += 1
             if answers > 1:
                 raise InvariantBrokenError(f"{kind.name} of {value!r} was answered twice: {result}")
+            if isinstance(result, Written):
+                result = as_message(result)
             if isinstance(result, UNKNOWN):
                 world.note("unknown", process.member_id, kind.name, value[:12], type(result).__name__)
             elif isinstance(result, KvError):
