@@ -25,20 +25,20 @@ MAX_COMPILERS = 8
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
-api/catch_up api/gate api/services/kv api/services/watch apply/applier apply/checks apply/cluster_commands
-apply/commands apply/updates apply/writes base/counting base/pieces base/turn lease/lessor mvcc/events
-mvcc/key_blocks mvcc/key_index mvcc/operations mvcc/records mvcc/revision mvcc/rolling mvcc/store mvcc/watch
-mvcc/watchers net/tls_stream raft/follower raft/leader raft/log raft/messages raft/pacing raft/progress
-raft/quorum raft/raw_node raft/read_index raft/read_rounds raft/ready raft/replication raft/state raft/step
-raft/tracker raft/types read/range_read rpc/http2/allowance rpc/http2/calls rpc/http2/connection
-rpc/http2/deadlines rpc/http2/errors rpc/http2/exchanges rpc/http2/frames rpc/http2/header_blocks
-rpc/http2/pings rpc/http2/receiver rpc/http2/requests rpc/http2/sender rpc/http2/series rpc/http2/server
-rpc/http2/settings rpc/http2/stream server/core/applying server/core/consensus server/core/effects
-server/core/failure server/core/outcomes server/core/proposals server/core/reactions server/core/reads
-server/core/replica server/core/state server/core/storage_thread server/peer_side server/upkeep/log_compaction
-storage/keyspace storage/leveldb storage/leveldb_errors storage/leveldb_views storage/log_store storage/seal
-storage/values storage/wal transport/codec transport/connection transport/frames transport/link
-transport/listener transport/peers
+api/catch_up api/gate api/services/kv api/services/watch api/token_wait apply/applier apply/checks
+apply/cluster_commands apply/commands apply/updates apply/writes apply/written base/counting base/pieces
+base/turn lease/lessor mvcc/events mvcc/key_blocks mvcc/key_index mvcc/operations mvcc/records mvcc/revision
+mvcc/rolling mvcc/store mvcc/watch mvcc/watchers net/tls_stream raft/follower raft/leader raft/log
+raft/messages raft/pacing raft/progress raft/quorum raft/raw_node raft/read_index raft/read_rounds raft/ready
+raft/replication raft/state raft/step raft/tracker raft/types read/range_read rpc/http2/allowance
+rpc/http2/calls rpc/http2/connection rpc/http2/deadlines rpc/http2/errors rpc/http2/exchanges rpc/http2/frames
+rpc/http2/header_blocks rpc/http2/pings rpc/http2/receiver rpc/http2/requests rpc/http2/sender
+rpc/http2/series rpc/http2/server rpc/http2/settings rpc/http2/stream rpc/stats server/core/applying
+server/core/consensus server/core/effects server/core/failure server/core/outcomes server/core/proposals
+server/core/reactions server/core/reads server/core/replica server/core/state server/core/storage_thread
+server/peer_side server/upkeep/log_compaction storage/keyspace storage/leveldb storage/leveldb_errors
+storage/leveldb_views storage/log_store storage/seal storage/values storage/wal transport/codec
+transport/connection transport/frames transport/link transport/listener transport/peers
 """.split()  # noqa: SIM905 - shorter than a list
 
 

@@ -3,7 +3,6 @@
 This module is below all layers, like the wire messages, so that pure code can count too.
 """
 
-from bisect import bisect_left
 from collections.abc import Sequence
 
 __all__ = ["Histogram", "doubling"]
@@ -27,5 +26,10 @@ class Histogram:
 
     def observe(self, value: float) -> None:
         """Count one value."""
-        self.counts[bisect_left(self.bounds, value)] += 1
+        bucket = 0
+        for bound in self.bounds:  # most values are in the first buckets, so this is faster than ``bisect``
+            if value <= bound:
+                break
+            bucket += 1
+        self.counts[bucket] += 1
         self.total += value
