@@ -64,6 +64,8 @@ COMPRESSION_PERIOD_S: Final = 0.1
 
 _IDENTITY: Final = (b"", b"identity")
 _GZIP: Final = b"gzip"
+#: Looking up a member of an enumeration is slow, and every answer needs this one.
+_OK: Final = StatusCode.OK
 
 #: Characters that need no percent-encoding (gRPC over HTTP/2, "Percent-Encoded"): printable ones but ``%``.
 _PRINTABLE: Final = bytes(octet for octet in range(0x20, 0x7F) if octet != 0x25).decode("ascii")
@@ -442,7 +444,7 @@ class UnaryStream(Call):
             self._send_head()
             self._send_message(self._route.host, [payload, *rest], size_bytes)
             sender.finish(self, sender.answer_headers.next_ok)
-        self._ended(StatusCode.OK)
+        self._ended(_OK)
 
     async def send_in_parts(self, head: bytes, size_bytes: int, rest: AsyncIterator[bytes]) -> None:
         await self._send_parts(head, size_bytes, rest)

@@ -10,7 +10,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from google.protobuf.message import Message as ProtobufMessage
 
@@ -57,7 +57,7 @@ DELAY_CHECK_S = 0.002
 LATER_ENTRIES = 4
 
 #: Commands that add data, so that the quota may refuse them.
-_GROWING = frozenset({CommandKind.PUT, CommandKind.TXN, CommandKind.LEASE_GRANT})
+_GROWING: Final = frozenset({CommandKind.PUT, CommandKind.TXN, CommandKind.LEASE_GRANT})
 
 
 class Consensus:
@@ -178,9 +178,11 @@ class Consensus:
         if kind in COMMAND_LEVELS and not self.replica.applier.features.allows(kind):
             self._propose_at_higher_level(kind, payload, done, caller)
             return
+        is_own = False
         if caller is not None:
+            is_own = caller == MEMBER
             kind, payload = CommandKind.AS_USER, encode_as_user(caller, kind, payload)
-        self.proposals.add(kind, payload, done, self._loop.time(), is_own=caller == MEMBER)
+        self.proposals.add(kind, payload, done, self._loop.time(), is_own=is_own)
         self.wake()
 
     def _propose_at_higher_level(
