@@ -11,12 +11,14 @@ from grpc import aio
 from kvnode.api.services import contenders as contenders_module
 from kvnode.api.services.contenders import Contenders
 from kvnode.apply.commands import CommandKind, encode_command
+from kvnode.base.scheduler import LEAST_S
 from kvnode.mvcc.watch import WatchHub
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvnode.raft.types import EntryKind
 from kvnode.server.errors import RequestTimeoutError
 from kvtest.members.local_member import LocalMember
+from kvtest.members.scheduling import count_time_by_looks
 from kvtest.members.secured_member import secured
 from kvtest.members.served_member import Client, ServedMember, serve, until
 
@@ -381,7 +383,8 @@ async def test_a_long_queue_is_read_in_several_turns_while_it_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The name may be a prefix of all keys: reading 150,000 at once took 1.6 s."""
-    monkeypatch.setattr(contenders_module, "SLICE_KEYS", 5)
+    monkeypatch.setattr(contenders_module, "RECORDS_PER_STEP", 5)
+    count_time_by_looks(LEAST_S)
     member = LocalMember()
     contenders = Contenders(member)
     for number in range(50):
@@ -448,7 +451,7 @@ async def test_keys_that_come_and_go_take_no_memory_while_the_owner_stays(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A lock that is held for a day may see millions of them."""
-    monkeypatch.setattr(contenders_module, "SLICE_KEYS", 5)
+    monkeypatch.setattr(contenders_module, "RECORDS_PER_STEP", 5)
     member = LocalMember()
     contenders = Contenders(member)
     put(member, b"n/1")

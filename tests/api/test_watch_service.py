@@ -1,9 +1,7 @@
 """The guarantees of Watch that clients rely on."""
 
 import asyncio
-import itertools
 from collections.abc import Callable
-from functools import partial
 
 import grpc
 import pytest
@@ -11,12 +9,14 @@ from kvnode.api import streams
 from kvnode.api.port import StreamMethod
 from kvnode.api.server import Services
 from kvnode.api.services import watch
-from kvnode.base.turn import CANCEL_S, Turn
+from kvnode.base.scheduler import LEAST_S
+from kvnode.base.turn import CANCEL_S
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvtest.hunts.request_maker import Request
 from kvtest.members.called_services import Call
 from kvtest.members.local_member import LocalMember, local_config
+from kvtest.members.scheduling import count_time_by_looks
 from kvtest.members.served_member import DEADLINE_S, ServedMember, WatchStream, serve, until
 
 ALL = {"key": b"\0", "range_end": b"\0"}
@@ -448,11 +448,9 @@ async def test_each_of_many_quiet_watches_gets_progress_reports() -> None:
 
 
 @pytest.mark.parametrize("streams", [1, 10])
-async def test_many_watches_are_reported_and_ended_in_several_turns(
-    monkeypatch: pytest.MonkeyPatch, streams: int
-) -> None:
+async def test_many_watches_are_reported_and_ended_in_several_turns(streams: int) -> None:
     """Otherwise 100,000 watches would keep the member busy for longer than some heartbeat intervals."""
-    monkeypatch.setattr(watch, "Turn", lambda _: Turn(10.0, partial(next, itertools.count(0.0))))
+    count_time_by_looks(LEAST_S / 10)
     member = LocalMember(local_config(watch_progress_notify_interval_s=0.1))
     path = "/etcdserverpb.Watch/Watch"
     (method,) = (one for one in Services(member).methods if one.path == path)

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 from kvnode.api.server import Services
-from kvnode.base.turn import TASK_S, Turn
+from kvnode.base.turn import TASK_S
 from kvnode.config.urls import parse_url
 from kvnode.rpc.access import AccessRules
-from kvnode.rpc.gateway import server as gateway
 from kvnode.rpc.gateway.server import Gateway
 from kvnode.rpc.gateway.web_socket import WebSocket
 from kvnode.rpc.http import HttpServer
 from kvnode.rpc.stats import RpcStats
 from kvtest.members.local_member import LocalMember
+from kvtest.members.scheduling import count_time_by
 from kvtest.members.served_member import until
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import (
@@ -132,7 +132,7 @@ async def test_frames_of_many_pages_are_read_in_limited_turns(monkeypatch: pytes
     take_events = WebSocket._take_events
     monkeypatch.setattr(WebSocket, "_take_events", counted)
     # By this clock, a slice takes a tenth of a turn.
-    monkeypatch.setattr(gateway, "Turn", lambda *_: Turn(10 * TASK_S, lambda: slices * TASK_S))
+    count_time_by(lambda: slices * TASK_S)
     async with opened_site() as site:
         pages = [await site.page("/v3/watch") for _ in range(40)]
         for page in pages:

@@ -5,16 +5,16 @@ from collections import Counter
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from kvnode.base.steps import Steps
-from kvnode.server.core import applying
-from kvnode.server.core.applying import TURN_S, Applying
+from kvnode.base.turn import TURN_S
+from kvnode.server.core.applying import Applying
 from kvnode.server.core.failure import Failure
 from kvnode.server.stats import MemberStats
 from kvtest.members.local_member import local_config
+from kvtest.members.scheduling import count_time_by
 
 
-async def test_short_steps_share_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_short_steps_share_a_turn() -> None:
     """Each turn waits for all other work of the event loop, and no other entry is applied meanwhile."""
     now_s = 0.0
     turn = 0
@@ -23,14 +23,18 @@ async def test_short_steps_share_a_turn(monkeypatch: pytest.MonkeyPatch) -> None
     def steps(*given: object) -> Steps[bool]:
         nonlocal now_s
         for _ in range(100):
-            now_s += TURN_S / 9.5
+            now_s += TURN_S / 2 / 9.5
             taken[turn] += 1
             yield None
         return False
 
-    monkeypatch.setattr(applying, "time", SimpleNamespace(perf_counter=lambda: now_s))
+    count_time_by(lambda: now_s)
     anything: Any = SimpleNamespace(
-        node=SimpleNamespace(hold_committed=lambda on: None), apply=steps, entries=()
+        node=SimpleNamespace(hold_committed=lambda on: None),
+        apply=steps,
+        entries=(),
+        run=print,
+        applier=SimpleNamespace(engine=SimpleNamespace(is_behind=bool)),
     )
     failure = Failure(lambda: None)
     Applying(
@@ -40,4 +44,4 @@ async def test_short_steps_share_a_turn(monkeypatch: pytest.MonkeyPatch) -> None
         while taken.total() < 100:
             turn += 1
             await asyncio.sleep(0)
-    assert set(taken.values()) == {10}
+    assert list(taken.values()) == [1, *[10] * 9, 9]

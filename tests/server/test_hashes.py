@@ -5,12 +5,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from kvnode.base.turn import TASK_S, Turn
+from kvnode.base.scheduler import LEAST_S
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.server.core import state as state_module
 from kvnode.server.core.state import State
 from kvnode.server.stats import MemberStats
 from kvtest.members.local_member import local_config
+from kvtest.members.scheduling import count_time_by
 from kvtest.members.state_machine import StateMachine
 
 
@@ -25,9 +26,9 @@ async def test_many_hashes_together_read_only_a_few_slices_in_a_turn(monkeypatch
             return super().step(count)
 
     monkeypatch.setattr(state_module, "RevisionHash", Counted)
-    monkeypatch.setattr(state_module, "HASH_SLICE", 10)
+    monkeypatch.setattr(state_module, "RECORDS_PER_STEP", 10)
     # By this clock, a slice takes a tenth of a turn.
-    monkeypatch.setattr(state_module, "Turn", lambda _: Turn(10 * TASK_S, lambda: slices * TASK_S))
+    count_time_by(lambda: slices * LEAST_S / 10)
     machine = StateMachine()
     for number in range(200):
         machine.put(b"%d" % number)

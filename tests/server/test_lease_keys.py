@@ -4,26 +4,27 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+from kvnode.base.scheduler import LEAST_S
+from kvnode.base.steps import ITEMS_PER_STEP
 from kvnode.lease.lessor import Lease, Lessor
 from kvnode.pb.rpc_pb2 import LeaseTimeToLiveResponse
-from kvnode.server.leases import _TTL, STEP_KEYS, Leases
+from kvnode.server.leases import _TTL, Leases
 from kvnode.server.stats import MemberStats
 from kvtest.members.local_member import local_config
+from kvtest.members.scheduling import count_time_by_looks
 
 
 async def test_many_keys_are_listed_in_several_turns() -> None:
     """Listing 300,000 at once would keep the event loop busy for 0.6 s."""
-    keys = {b"%06d" % number for number in range(5 * STEP_KEYS)}
+    keys = {b"%06d" % number for number in range(5 * ITEMS_PER_STEP)}
     lessor = Lessor([Lease(7, 60)], dict.fromkeys(keys, 7))
     lessor.promote(asyncio.get_running_loop().time(), 0.0)
     answers: dict[str, Any] = {}
-    state: Any = SimpleNamespace(
-        applier=SimpleNamespace(lessor=lessor, store=SimpleNamespace(is_paused=False))
-    )
+    state: Any = SimpleNamespace(applier=SimpleNamespace(lessor=lessor), written=lambda: asyncio.sleep(0))
     consensus: Any = SimpleNamespace(confirm_linearizable=lambda: asyncio.sleep(0))
     calls: Any = SimpleNamespace(serve=answers.__setitem__)
-    leases = Leases(local_config(), consensus, state, calls, MemberStats())
-    leases._listing._limit_s = -1.0  # each step uses up its turn
+    Leases(local_config(), consensus, state, calls, MemberStats())
+    count_time_by_looks(LEAST_S)  # each step uses up its turn
     listing = asyncio.ensure_future(answers["lease_time_to_live"](_TTL.pack(7, True)))
     turns = 0
     while not listing.done():

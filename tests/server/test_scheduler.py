@@ -57,7 +57,7 @@ async def test_a_loop_has_one_scheduler() -> None:
 
 
 async def test_all_work_shares_one_budget(world: World) -> None:
-    priorities = [*Priority] * 10
+    priorities = [Priority.CLIENT, Priority.UPKEEP] * 10
     work = [world.scheduler.run(world.steps(each, 20), each) for each in priorities]
     assert await asyncio.gather(*work) == priorities
     assert max(Counter(turn for turn, _ in world.taken).values()) == 4
@@ -130,3 +130,35 @@ async def test_cancelled_work_takes_no_more_steps(world: World) -> None:
     world.taken.clear()
     await world.scheduler.run(world.steps("", 5), Priority.CLIENT)
     assert ({name for _, name in world.taken}, results) == ({""}, [])
+
+
+async def test_work_may_be_cancelled_by_its_own_step(world: World) -> None:
+    results: list[object] = []
+
+    def steps() -> Waits[None]:
+        try:
+            work.cancel()
+            yield None
+            results.append("went on")
+        finally:
+            results.append("closed")
+
+    work = world.scheduler.start(steps(), Priority.APPLY, results.append)
+    await world.scheduler.run(world.steps("", 5), Priority.CLIENT)
+    assert results == ["closed"]
+
+
+async def test_connections_and_tasks_that_wait_for_a_turn_do_not_starve_each_other(world: World) -> None:
+    turn = world.scheduler.turn
+
+    def flood() -> None:
+        world.now_s += 2 * TURN_S
+        world.step("connection")
+
+    turn.is_over()
+    for _ in range(100):
+        turn.postpone(flood)
+    world.load_s = 2 * TURN_S
+    world.now_s += world.load_s
+    await turn.next()
+    assert len(world.taken) <= 3

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import Steps
+
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
 
@@ -16,20 +19,16 @@ RETRY_S = 0.05
 #: How often to check for watchers that are behind, while streams are open.  Nothing else reports that all
 #: watchers are behind after a snapshot has replaced the state.
 CHECK_S = 0.1
-#: A shorter slice delays nobody, so the next one may follow at once.
-QUICK_S = 0.0005
 
 
 class CatchUp:
-    """Calls the hub's ``catch_up`` in slices, one per turn of the event loop, while watchers are behind."""
+    """Calls the hub's ``catch_up`` in steps, while watchers are behind."""
 
     def __init__(self, member: MemberPort) -> None:
         self._member = member
         #: The number of open streams.
         self.streams = 0
-        self._soon: asyncio.Handle | None = None
-        #: Duration of the last slice.
-        self._took_s = 0.0
+        self._is_serving = False
         self._later: asyncio.TimerHandle | None = None
 
     def stream_opened(self) -> None:
@@ -46,17 +45,10 @@ class CatchUp:
             self._later = None
 
     def kick(self) -> None:
-        """Serve watchers that are behind, after a pause as long as the last slice.
-
-        This limits catching up to half of the time.  Watchers that fall behind together are also served
-        together: one slice reads old events once for all of them.
-        """
-        if self._soon is None:
-            loop = asyncio.get_running_loop()
-            if self._took_s < QUICK_S:
-                self._soon = loop.call_soon(self._serve)
-            else:
-                self._soon = loop.call_later(min(self._took_s, RETRY_S), self._serve)
+        """Serve watchers that are behind."""
+        if not self._is_serving:
+            self._is_serving = True
+            this_scheduler().start(self._serve(), Priority.CLIENT)
 
     def _check(self) -> None:
         is_behind = self._member.hub.needs_catch_up
@@ -64,11 +56,9 @@ class CatchUp:
         if is_behind:
             self.kick()
 
-    def _serve(self) -> None:
-        self._soon = None
-        now_s = asyncio.get_running_loop().time
-        begun_s = now_s()
-        is_behind = self._member.hub.catch_up()
-        self._took_s = now_s() - begun_s
-        if is_behind:
-            self.kick()
+    def _serve(self) -> Steps[None]:
+        try:
+            while self._member.hub.catch_up():
+                yield None
+        finally:
+            self._is_serving = False

@@ -13,7 +13,8 @@ from kvnode.api.errors import malformed_message
 from kvnode.api.gate import Gate
 from kvnode.api.port import Call, StreamCall, StreamHandler, StreamMethod, UnaryHandler
 from kvnode.api.wrapped_call import AwaitedCall
-from kvnode.base.turn import CANCEL_S, Turn
+from kvnode.base.scheduler import this_scheduler
+from kvnode.base.turn import CANCEL_S
 from kvnode.server.errors import NoLeaderError, StoppedError
 from kvnode.status import KvError
 
@@ -45,7 +46,7 @@ class Streams:
         #: The streams that end by themselves.
         self._finite: set[asyncio.Task[object]] = set()
         self._reasons: dict[asyncio.Task[object], KvError] = {}
-        self._turn = Turn()
+        self._turn = this_scheduler().turn
         self._timer: asyncio.TimerHandle | None = None
         self._unsubscribe: Callable[[], None] = self._member.consensus.on_leader_change(self._leader_changed)
         self._leader_changed()

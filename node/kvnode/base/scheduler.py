@@ -42,10 +42,15 @@ class Priority(IntEnum):
     UPKEEP = 1
 
 
+def _raise_error(result: object) -> None:
+    if isinstance(result, BaseException):
+        raise result  # for the loop's handler
+
+
 class Work:
     """Steps that the scheduler runs."""
 
-    __slots__ = ("done", "priority", "steps", "thread")
+    __slots__ = ("done", "is_running", "priority", "steps", "thread")
 
     def __init__(
         self, steps: Waits[Any], priority: Priority, done: Callable[[Any], None], thread: Thread | None
@@ -54,11 +59,13 @@ class Work:
         self.priority = priority
         self.done: Callable[[Any], None] | None = done
         self.thread = thread
+        self.is_running = False
 
     def cancel(self) -> None:
-        """Take no more steps, and don't call ``done``.  Don't call this from one of the steps."""
+        """Take no more steps, and don't call ``done``."""
         self.done = None
-        self.steps.close()
+        if not self.is_running:
+            self.steps.close()
 
     def end(self, result: object) -> None:
         done = self.done
@@ -89,7 +96,7 @@ class Scheduler:
         self,
         steps: Waits[Any],
         priority: Priority,
-        done: Callable[[Any], None],
+        done: Callable[[Any], None] = _raise_error,
         *,
         thread: Thread | None = None,
         after: Step = None,
@@ -108,11 +115,11 @@ class Scheduler:
         return work
 
     async def run(
-        self, steps: Waits[ResultT], priority: Priority, *, thread: Thread | None = None
+        self, steps: Waits[ResultT], priority: Priority, *, thread: Thread | None = None, after: Step = None
     ) -> ResultT:
         """``start`` for coroutines.  Return the result, or raise the exception."""
         future: asyncio.Future[ResultT] = self._loop.create_future()
-        work = self.start(steps, priority, partial(_settle, future), thread=thread)
+        work = self.start(steps, priority, partial(_settle, future), thread=thread, after=after)
         try:
             return await future
         finally:
@@ -158,7 +165,9 @@ class Scheduler:
         if not any(self._queues.values()) or self._stopped_s is None:
             self._stopped_s = None
             return
-        self._budget_s = min(max((now_s - self._stopped_s) / 2, LEAST_S), TURN_S)
+        # While entries are applied, writes wait anyway, and short turns would only make them wait longer.
+        least_s = TURN_S / 2 if self._queues[Priority.APPLY] else LEAST_S
+        self._budget_s = min(max((now_s - self._stopped_s) / 2, least_s), TURN_S)
         self._promised_s = 0.0
         until_s = now_s + self._budget_s
         try:
@@ -173,13 +182,19 @@ class Scheduler:
             self._loop.call_soon(self._take_turn)
 
     def _take_step(self, work: Work) -> None:
+        result: object = None
+        work.is_running = True
         try:
-            self._follow(work, next(work.steps))
-            return
+            step = next(work.steps)
+            if work.done is not None:
+                self._follow(work, step)
+                return
         except StopIteration as done:  # also if the work was cancelled
             result = done.value
         except Exception as error:
             result = error
+        finally:
+            work.is_running = False
         work.end(result)
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 __all__ = [
     "ITEMS_PER_STEP",
+    "RECORDS_PER_STEP",
     "STEP_KEY_BYTES",
     "Step",
     "Steps",
@@ -19,8 +20,10 @@ __all__ = [
     "sorted_in_runs",
 ]
 
-#: How many items to sort in one step.  Not ``Final``, so that tests can make the steps shorter.
-ITEMS_PER_STEP = 5000
+#: A step should take about a millisecond.  That is enough to look at this many items in memory, or to read,
+#: write or check this many records.  Not ``Final``, so that tests can make the steps shorter.
+ITEMS_PER_STEP = 2000
+RECORDS_PER_STEP = 200
 #: A step also ends once its keys have this many bytes, because a single key may be as large as a request.
 STEP_KEY_BYTES: Final = 2**20
 #: ``sorted_in_runs`` sorts this many keys at once.  A start from a saved index usually has fewer, so it

@@ -27,19 +27,23 @@ CANCEL_S: Final = 0.00005
 
 
 class Turn:
-    """The limit for one kind of work, such as all client connections of a member.
+    """The limit for all requests of a member; ``Scheduler.turn`` is the one to use.
 
     It measures time, because sizes say little about the cost: a few bytes may request a lot of work.
     """
 
-    __slots__ = ("_begun_s", "_clock", "_limit_s", "_postponed")
+    __slots__ = ("_begun_s", "_clock", "_is_postponed_first", "_limit_s", "_postponed", "_waiting")
 
     def __init__(self, limit_s: float = TURN_S, clock: Callable[[], float] = time.perf_counter) -> None:
         self._limit_s = limit_s
         self._clock = clock
         #: When clients first asked for anything in this turn, or None if they haven't yet.
         self._begun_s: float | None = None
+        #: The work of connections, and the tasks that wait.  They alternate in going first, so that a call
+        #: that was accepted doesn't wait behind a thousand connections again.
         self._postponed: deque[Callable[[], None]] = deque()
+        self._waiting: deque[Callable[[], None]] = deque()
+        self._is_postponed_first = False
 
     def is_over(self, shares: float = 1.0) -> bool:
         """Whether clients have used up their share of this turn; urgent work may use several ``shares``."""
@@ -63,7 +67,7 @@ class Turn:
         """Wait for a turn that has time left, in order of arrival."""
         if self.is_over():
             may_go_on = asyncio.get_running_loop().create_future()
-            self.postpone(partial(self._wake, may_go_on))
+            self._waiting.append(partial(self._wake, may_go_on))
             await may_go_on
 
     def _wake(self, waiting: asyncio.Future[None]) -> None:
@@ -75,5 +79,11 @@ class Turn:
     def _end(self) -> None:
         """Begin a new turn with the postponed work, now that all readable sockets have been read."""
         self._begun_s = None
-        while self._postponed and not self.is_over():
-            self._postponed.popleft()()
+        if self._postponed or self._waiting:
+            self._is_postponed_first = not self._is_postponed_first
+            self._run(self._postponed if self._is_postponed_first else self._waiting)
+            self._run(self._waiting if self._is_postponed_first else self._postponed)
+
+    def _run(self, queue: deque[Callable[[], None]]) -> None:
+        while queue and not self.is_over():
+            queue.popleft()()

@@ -152,7 +152,6 @@ def _rpc_server(
         serve_http=http.serve_client,
         http1_connection=http.connection,
         memory=http.memory,
-        turn=http.turn,
         opened=opened,
     )
 

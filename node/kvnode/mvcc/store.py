@@ -153,8 +153,8 @@ class Store:
         self._main = self.current_revision + 1
         self._sub = 0
         self._changes: list[Change] = []
-        # The open batch.
-        self._is_open = False
+        #: Whether a batch is open.  Others see that only between the steps of a long one.
+        self.is_open = False
         self._unsaved_before_bytes = 0
         #: Whether the open batch waits for its next step, and the revisions at which it goes on.
         self.is_paused = False
@@ -233,7 +233,7 @@ class Store:
             self._young[packed] = record
             self._young_bytes += len(record)
             # Not while a batch is open, because its records are only in this cache.
-            if self._young_bytes > CACHE_GENERATION_BYTES and not self._is_open:
+            if self._young_bytes > CACHE_GENERATION_BYTES and not self.is_open:
                 self._age()
         return record
 
@@ -287,7 +287,7 @@ class Store:
 
     def begin(self, batch: WriteBatch) -> None:
         """Open a batch.  Changes are written to ``batch``."""
-        self._is_open = True
+        self.is_open = True
         self._previous_bytes = 0
         self._unsaved_before_bytes = self._unsaved_bytes
         self._put_record = batch.put
@@ -451,7 +451,7 @@ class Store:
         """Close the batch, after the engine has written it."""
         self._written_revision = self.current_revision
         self._written_compact_revision = self.compact_revision
-        self._is_open = False
+        self.is_open = False
         self._put_record = self._put_value = _no_batch
         if self._young_bytes > CACHE_GENERATION_BYTES:
             self._age()

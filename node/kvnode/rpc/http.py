@@ -15,7 +15,6 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from kvnode.api.probes import Check, CheckResult, HealthAnswer, Probes
 from kvnode.api.version import ETCD_VERSION
-from kvnode.base.turn import Turn
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import Url
 from kvnode.net.tls import CertificateCheck, ReloadingContext
@@ -115,7 +114,6 @@ class HttpServer:
         self._connections: set[HttpConnection] = set()
         self._closing: set[Closing] = set()
         self.memory = HeldMemory(budget)
-        self.turn = Turn()
 
     def member_started(
         self,
@@ -138,7 +136,7 @@ class HttpServer:
         # Imported at the first connection, because h11 alone would delay the start by 10 ms.
         from kvnode.rpc.http_connection import HttpConnection
 
-        return HttpConnection(serve, self._connections, check, self.memory, self.turn, self._closing)
+        return HttpConnection(serve, self._connections, check, self.memory, closing=self._closing)
 
     async def listen(self, url: Url, *, serves_clients: bool = False, allows_plain: bool = False) -> int:
         """Listen on ``url`` and serve it at once, with the gateway if ``serves_clients``.

@@ -12,6 +12,7 @@ from typing import Any, Final, cast
 
 import h11
 
+from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
 from kvnode.net.tls import CertificateCheck
 from kvnode.net.tls_log import log_rejected
@@ -54,7 +55,7 @@ class HttpConnection(asyncio.Protocol):
         self._serve = serve
         self._check = check
         self._memory = memory if memory is not None else HeldMemory()
-        self._turn = turn if turn is not None else Turn()
+        self._turn = turn if turn is not None else this_scheduler().turn
         self._is_postponed = False
         self._share: Share | None = None
         #: The memory of the current exchange itself, and of what it has not written yet.

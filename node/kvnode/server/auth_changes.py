@@ -4,12 +4,9 @@ from collections.abc import Callable, Container, Iterable, Sequence
 
 from kvnode.apply.auth_commands import AuthEvent, UserInvalidated
 from kvnode.auth.store import AuthStore
-from kvnode.base.steps import Step, Steps
+from kvnode.base.steps import RECORDS_PER_STEP, Step, Steps
 
 __all__ = ["AuthChanges"]
-
-#: A step makes this many checks, which takes about 2 ms.
-STEP_CHECKS = 500
 
 
 class AuthChanges:
@@ -34,5 +31,5 @@ class AuthChanges:
     def _tell(self, deleted: set[str]) -> Steps[None]:
         checks = (check for listener in list(self.listeners) for check in listener(deleted))
         for count, _ in enumerate(checks, 1):
-            if count % STEP_CHECKS == 0:
+            if count % RECORDS_PER_STEP == 0:
                 yield None

@@ -11,8 +11,8 @@ import struct
 from collections.abc import Callable, Sequence
 
 from kvnode.apply.commands import CommandKind, encode_lease_ids
-from kvnode.base.steps import slices_of
-from kvnode.base.turn import SHORT_TURN_S, Turn
+from kvnode.base.scheduler import this_scheduler
+from kvnode.base.steps import ITEMS_PER_STEP, slices_of
 from kvnode.config.node import NodeConfig
 from kvnode.pb.rpc_pb2 import LeaseCheckpointRequest, LeaseTimeToLiveResponse
 from kvnode.server.core.calls import Calls, is_unavailable
@@ -21,7 +21,6 @@ from kvnode.server.core.outcomes import resolver, tell
 from kvnode.server.core.replica import Renewal
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.polling import wait_until
 from kvnode.server.stats import MemberStats
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError
@@ -45,8 +44,6 @@ REVOKE_BATCH = 1000
 #: About how many keys one entry deletes at most, because no other entry is applied meanwhile.
 REVOKE_KEYS = 2000
 
-#: How many of a lease's keys are added to an answer in one turn of the event loop.
-STEP_KEYS = 2000
 
 #: Maximum number of leases whose remaining time one log entry contains.
 CHECKPOINT_BATCH = 1000
@@ -71,8 +68,6 @@ class Leases:
         self._stats = stats
         self._loop = asyncio.get_running_loop()
         self._timeout_s = config.request_timeout_s
-        #: All lists of keys together take only a few milliseconds of each turn.
-        self._listing = Turn(SHORT_TURN_S)
         #: Renewals that arrived in this turn of the event loop; they go to the leader together.
         self._renewals: list[tuple[int, Renewed]] = []
         #: Keeps the tasks alive, because the loop holds only weak references to them.
@@ -152,15 +147,19 @@ class Leases:
         # The client must see everything here that its own member has applied.
         await self._consensus.confirm_linearizable()
         # A long deletion takes the keys off the lease in steps.  The client must see all of them or none.
-        if keys and not await wait_until(lambda: not self._state.applier.store.is_paused, self._timeout_s):
-            raise RequestTimeoutError
+        if keys:
+            try:
+                async with asyncio.timeout(self._timeout_s):
+                    await self._state.written()
+            except TimeoutError:
+                raise RequestTimeoutError from None
         life = self._state.applier.lessor.time_to_live(lease_id, self._loop.time())
         if life is None:
             return LeaseTimeToLiveResponse(ID=lease_id, TTL=-1).SerializeToString()
         answer = LeaseTimeToLiveResponse(ID=lease_id, TTL=life.remaining_s, grantedTTL=life.granted_ttl_s)
         parts = [answer.SerializeToString()]
-        for some in slices_of(life.keys if keys else (), STEP_KEYS):
-            await self._listing.next()
+        for some in slices_of(life.keys if keys else (), ITEMS_PER_STEP):
+            await this_scheduler().pause()
             # Few keys are in order.  Sorting 100,000 would take 0.1 s, and clients of etcd expect no order.
             parts.append(LeaseTimeToLiveResponse(keys=sorted(some)).SerializeToString())
         return b"".join(parts)

@@ -12,9 +12,12 @@ from __future__ import annotations
 
 import asyncio
 from heapq import heapify, heappop, heappush
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from kvnode.api.catch_up import CatchUp
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import RECORDS_PER_STEP, Steps
+from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.read.range_read import facts_of
 from kvnode.storage.keyspace import prefix_end
@@ -24,9 +27,6 @@ if TYPE_CHECKING:
     from kvnode.mvcc.events import EventBatch
 
 __all__ = ["Contenders"]
-
-#: How many keys of a queue are read in one turn of the event loop.
-SLICE_KEYS: Final = 2000
 
 
 class Contenders:
@@ -71,7 +71,6 @@ class _Queue:
         self._member = member
         self._prefix = prefix
         self._loop = asyncio.get_running_loop()
-        self._is_closed = False
         #: Create revision of each key.
         self._created: dict[bytes, int] = {}
         #: A heap of (create revision, key).  Deleted keys are removed when they reach the front.
@@ -80,7 +79,7 @@ class _Queue:
         self._waiters: dict[int, dict[asyncio.Future[bool], bytes]] = {}
         #: None while the keys are being read.
         self._watcher: Watcher | None = None
-        self._load()
+        self._loading = this_scheduler().start(self._load(), Priority.CLIENT)
 
     @property
     def is_idle(self) -> bool:
@@ -104,7 +103,7 @@ class _Queue:
             self._waiters.pop(create_revision, None)
 
     def close(self) -> None:
-        self._is_closed = True
+        self._loading.cancel()
         if self._watcher is not None:
             self._member.hub.cancel(self._watcher)
 
@@ -126,9 +125,11 @@ class _Queue:
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """Load the keys again: a snapshot has replaced the state, and the changes in between are lost."""
-        # Do this later, because the hub calls this method and must not be called from it.
+        self._begin()
+
+    def _begin(self) -> None:
         self._watcher = None
-        self._loop.call_soon(self._load)
+        self._loading = this_scheduler().start(self._load(), Priority.CLIENT)
 
     def _has_seen(self, revision: int) -> bool:
         """Whether the queue contains all changes up to a revision that this member has applied.
@@ -138,29 +139,27 @@ class _Queue:
         watcher = self._watcher
         return watcher is not None and (watcher.is_synced or revision < watcher.next_revision)
 
-    def _load(self) -> None:
-        """Read the keys at the current revision, then watch what comes after it."""
+    def _load(self) -> Steps[None]:
+        """Read the keys at the current revision, then watch what comes after it.  They may be all keys."""
         self._created.clear()
-        self._load_slice(self._prefix, self._member.applier.store.current_revision)
-
-    def _load_slice(self, start: bytes, revision: int) -> None:
-        """Read some keys, and the others in later turns: the prefix may be that of all keys."""
-        if self._is_closed:
-            return
-        store = self._member.applier.store
-        if revision < store.compact_revision:
-            self._load()
-            return
-        end = prefix_end(self._prefix)
-        versions, last = store.index.slice_at(start, end, revision, SLICE_KEYS)
-        for key, packed in versions:
-            self._created[key], _, _ = facts_of(store, key, packed)
-        if last is not None:
-            self._loop.call_soon(self._load_slice, last + b"\0", revision)
-            return
+        start, end = self._prefix, prefix_end(self._prefix)
+        with self._member.applier.store.view() as view:
+            while True:
+                try:
+                    store = view.check()
+                except CompactedError:
+                    self._begin()
+                    return
+                versions, last = store.index.slice_at(start, end, view.revision, RECORDS_PER_STEP)
+                for key, packed in versions:
+                    self._created[key], _, _ = facts_of(store, key, packed)
+                if last is None:
+                    break
+                start = last + b"\0"
+                yield None
         self._order = [(created, key) for key, created in self._created.items()]
         heapify(self._order)
-        spec = WatchSpec(self._prefix, end or b"\0", start_revision=revision + 1)
+        spec = WatchSpec(self._prefix, end or b"\0", start_revision=view.revision + 1)
         self._watcher = self._member.hub.create(spec, self)
         for created, waiters in list(self._waiters.items()):
             if self._has_seen(created):
@@ -176,7 +175,7 @@ class _Queue:
 
     def _grant(self) -> None:
         order, created = self._order, self._created
-        if len(order) > 2 * len(created) + SLICE_KEYS:
+        if len(order) > 2 * len(created) + RECORDS_PER_STEP:
             # While the oldest key stays, none of the deleted ones behind it reaches the front.
             order[:] = [(revision, key) for key, revision in created.items()]
             heapify(order)

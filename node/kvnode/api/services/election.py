@@ -13,7 +13,7 @@ from kvnode.api.services.queueing import Place, Queueing, is_created_at
 from kvnode.api.services.readers import Reader
 from kvnode.api.services.watch_room import STREAM_BYTES
 from kvnode.api.streams import Streams, parse
-from kvnode.base.turn import Turn
+from kvnode.base.scheduler import this_scheduler
 from kvnode.mvcc.watch import WatchSpec
 from kvnode.pb.election_pb2 import (
     CampaignRequest,
@@ -42,7 +42,7 @@ class ElectionService:
         self._streams = streams
         self._queueing = queueing
         self._catch_up = CatchUp(gate.member)
-        self._turn = Turn()
+        self._turn = this_scheduler().turn
 
     def methods(self) -> Sequence[Method]:
         # Open to anybody, because each step checks the permissions that it needs.

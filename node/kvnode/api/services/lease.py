@@ -6,7 +6,7 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, cast
+from typing import cast
 
 from google.protobuf.message import DecodeError
 
@@ -17,6 +17,8 @@ from kvnode.api.streams import Streams
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import ANONYMOUS, Caller
 from kvnode.auth.errors import AuthRevisionOldError
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import ITEMS_PER_STEP, Steps
 from kvnode.lease.lessor import check_ttl
 from kvnode.pb.rpc_pb2 import (
     LeaseGrantRequest,
@@ -34,9 +36,6 @@ from kvnode.pb.rpc_pb2 import (
 from kvnode.status import KvError
 
 __all__ = ["LeaseService"]
-
-#: How many leases are added to a response in one turn of the event loop.
-STEP_LEASES: Final = 10_000
 
 
 def _random_lease_id() -> int:
@@ -142,23 +141,15 @@ class LeaseService:
             return listed
         # One at a time, because each list takes milliseconds in a turn of the event loop.
         async with self._listing:
-            return await self._list(self._gate.caller(call))
+            return await this_scheduler().run(self._list(self._gate.caller(call)), Priority.CLIENT)
 
-    async def _list(self, caller: Caller | None) -> LeaseLeasesResponse:
-        listing = self._member.applier.lessor.leases_in_steps()
-        while True:
-            try:
-                next(listing)
-            except StopIteration as done:
-                lease_ids: list[int] = done.value
-                break
-            await asyncio.sleep(0)
+    def _list(self, caller: Caller | None) -> Steps[LeaseLeasesResponse]:
+        lease_ids = yield from self._member.applier.lessor.leases_in_steps()
         response = LeaseLeasesResponse()
         self._gate.fill(response.header)
-        for start in range(0, len(lease_ids), STEP_LEASES):
-            if start:
-                await asyncio.sleep(0)
-            some = lease_ids[start : start + STEP_LEASES]
+        for start in range(0, len(lease_ids), ITEMS_PER_STEP):
+            yield None
+            some = lease_ids[start : start + ITEMS_PER_STEP]
             if caller is not None:
                 self._member.applier.permissions.check_lease_read(caller, some)
             response.leases.extend(LeaseStatus(ID=lease_id) for lease_id in some)

@@ -13,8 +13,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable, Container, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from kvnode.api.catch_up import CatchUp
@@ -25,7 +24,8 @@ from kvnode.api.services.readers import Reader
 from kvnode.api.services.watch_room import STREAM_BYTES, WatchRoom, watch_bytes
 from kvnode.api.streams import Streams, parse
 from kvnode.auth.errors import AuthError
-from kvnode.base.turn import SHORT_TURN_S, Turn
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import Steps
 from kvnode.mvcc.errors import CompactedError, WatchIdInUseError
 from kvnode.mvcc.held import HeldEvents
 from kvnode.mvcc.watch import Watcher, WatchSpec
@@ -73,8 +73,6 @@ class WatchService:
         hub.held, hub.encoded_limit_bytes = HeldEvents(memory.events), memory.revision_bytes
         self._room = WatchRoom(memory.watches)
         self._from_disk = FromDisk(gate)
-        #: All streams together report or end their watches for only a few milliseconds in each turn.
-        self._turn = Turn(SHORT_TURN_S)
 
     def methods(self) -> Sequence[Method]:
         return (StreamMethod(_METHOD, self._streams.guarded(self.watch), "bidi_stream"),)
@@ -88,7 +86,6 @@ class WatchService:
             self.catch_up,
             self._room,
             self._from_disk,
-            self._turn,
             self._chance,
             self._streams.ending(),
         )
@@ -164,7 +161,6 @@ class _WatchStream:
         catch_up: CatchUp,
         room: WatchRoom,
         from_disk: FromDisk,
-        turn: Turn,
         chance: Callable[[], float],
         end: Callable[[KvError], None],
     ) -> None:
@@ -174,7 +170,6 @@ class _WatchStream:
         self._from_disk = from_disk
         self._reader = Reader(gate, call)
         self.peer = call.peer
-        self._turn = turn
         self._member = gate.member
         self._call = call
         self._catch_up = catch_up
@@ -308,7 +303,7 @@ class _WatchStream:
         self._is_closed = True
         self._has_queued.set()
         watches, self._watches, self._watchers = self._watches, {}, {}
-        self._in_turns(iter(watches), self._end_watcher)
+        this_scheduler().start(_each(watches, self._end_watcher), Priority.CLIENT)
         self._member.state.auth_changes.listeners.discard(self._listener)
         self._listener = _check_nothing  # a cycle would keep the stream in memory
         for timer in (self._progress_timer, self._progress_retry):
@@ -416,7 +411,7 @@ class _WatchStream:
     def _notify_progress(self) -> None:
         self._start_progress_timer()  # even if this report can't be sent
         if len(self._queue) < QUEUE_RESPONSES:  # else the client has not even read what it was sent before
-            self._in_turns(iter(list(self._watches)), self._report_if_quiet)
+            this_scheduler().start(_each(list(self._watches), self._report_if_quiet), Priority.CLIENT)
 
     def _report_if_quiet(self, watcher: Watcher) -> None:
         watch = self._watches.get(watcher)
@@ -430,14 +425,6 @@ class _WatchStream:
             response = WatchResponse(watch_id=watch.id)
             response.header.revision = revision
             self._respond(response)
-
-    def _in_turns(self, watchers: Iterator[Watcher], handle: Callable[[Watcher], None]) -> None:
-        """Call ``handle`` for each watcher, in several turns of the event loop if there are thousands."""
-        for watcher in watchers:
-            handle(watcher)
-            if self._turn.is_over():
-                self._turn.postpone(partial(self._in_turns, watchers, handle))
-                return
 
     # The queue.
 
@@ -474,3 +461,10 @@ _GO_NAMES = {
     StatusCode.PERMISSION_DENIED: "PermissionDenied",
     StatusCode.UNAUTHENTICATED: "Unauthenticated",
 }
+
+
+def _each(watchers: Iterable[Watcher], handle: Callable[[Watcher], None]) -> Steps[None]:
+    """Call ``handle`` for each watcher.  A stream may have 100,000."""
+    for watcher in watchers:
+        handle(watcher)
+        yield None

@@ -17,7 +17,7 @@ from google.protobuf.descriptor import Descriptor
 
 from kvnode.api.gate import ANONYMOUS_BYTES
 from kvnode.api.port import REQUEST_OVERHEAD_BYTES, Call, Method, RpcError, StreamMethod, UnaryMethod
-from kvnode.base.turn import SHORT_TURN_S, Turn
+from kvnode.base.scheduler import this_scheduler
 from kvnode.rpc.exchange import BodyTooLargeError, Exchange
 from kvnode.rpc.gateway.calls import (
     LARGE_BYTES,
@@ -106,9 +106,6 @@ class Gateway:
         self._stats = stats
         self._limits = RequestLimits(max_request_bytes + REQUEST_OVERHEAD_BYTES)
         self._refusal_of = refusal_of
-        #: All streams together read for only a few milliseconds in each turn.
-        self._reading = Turn()
-        self._writing = Turn(SHORT_TURN_S)
         self._converter = Converter((budget or MemoryBudget()).answers)
         self._refuses_certificates = refuses_certificates
 
@@ -159,16 +156,16 @@ class Gateway:
             exchange.respond(200, text, JSON)
             return
         exchange.begin(200, JSON)
-        await self._writing.next()
+        await this_scheduler().pause()
         for piece in json_pieces(cast(Descriptor, types.response.DESCRIPTOR), answer, size_bytes):
             exchange.hold_answer(answer.held_bytes + len(piece))
             await exchange.write(piece)
-            await self._writing.next()
+            await this_scheduler().pause()
 
     async def _serve_stream(self, exchange: Exchange, method: StreamMethod, caller: _Caller) -> None:
         types = message_types(method.path)
         wire = _HttpWire(exchange)
-        requests = read_requests(wire, types, caller.limits, self._reading)
+        requests = read_requests(wire, types, caller.limits, this_scheduler().turn)
         if method.kind == "server_stream":
             try:
                 requests = _once(await self._payload(types, await self._body(exchange, caller), caller))
@@ -187,13 +184,13 @@ class Gateway:
         from kvnode.rpc.gateway.web_socket import WebSocket
 
         types = message_types(method.path)
-        socket = WebSocket(exchange, caller.limits.body_bytes, self._reading)
+        socket = WebSocket(exchange, caller.limits.body_bytes, this_scheduler().turn)
         try:
             if isinstance(method, UnaryMethod):
                 answer = await self._unary(method, types, await socket.read(), caller)
                 await self._converter.send(socket, partial(_json, types), answer.take_all())
             else:
-                requests = read_requests(socket, types, caller.limits, self._reading)
+                requests = read_requests(socket, types, caller.limits, this_scheduler().turn)
                 if method.kind == "server_stream":
                     requests = _once(await self._payload(types, await socket.read(), caller))
                 await self._stream(method, types, requests, socket, caller)

@@ -8,8 +8,10 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from functools import partial
 
 from kvnode.apply.applier import AppliedBatch
+from kvnode.base.scheduler import Priority, Work, this_scheduler
 from kvnode.base.steps import Steps, finish
 from kvnode.config.node import NodeConfig
 from kvnode.server.core.effects import Apply
@@ -27,10 +29,6 @@ __all__ = ["Applying"]
 #: the heartbeats, while the disk makes room.
 ROOM_CHECK_BYTES = 256 * 1024
 ROOM_CHECK_S = 0.005
-
-#: A turn takes further steps of a long command until this time has passed.  Between two turns, the event loop
-#: does all its other work, and no other entry is applied.
-TURN_S = 0.005
 
 #: A removed member keeps running this long, so that the others learn from it that the removal is committed.
 REMOVED_LINGER_S = 1.0
@@ -68,14 +66,14 @@ class Applying:
         self._replica = replica
         self._requests = requests
         self._state = state
-        self._disk_thread = disk_thread
+        self._write = partial(disk_thread.run, is_write=True)
         self._failure = failure
         self._wake = wake
         self._stats = stats
         self._reactions: Reactions
         self._is_stopped = False
-        #: Whether entries are being applied that take several turns.
-        self.is_busy = False
+        #: Set while entries are being applied that take several steps.
+        self._work: Work | None = None
         #: Entries to apply at the start of the next turn.
         self._postponed: Apply | None = None
         self._unchecked_bytes = 0
@@ -87,8 +85,15 @@ class Applying:
 
     def stop(self) -> None:
         self._is_stopped = True
+        if self._work is not None:
+            self._work.cancel()
         if self._room_handle is not None:
             self._room_handle.cancel()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether entries are being applied that take several turns."""
+        return self._work is not None
 
     def postpone(self, effect: Apply) -> None:
         """Apply entries at the next ``apply_postponed``."""
@@ -111,36 +116,26 @@ class Applying:
         steps = self._requests.apply(effect, self._applied)
         if at_once:
             self._finished(effect, begun_s, finish(steps))
-        else:
-            self._take_step(effect, begun_s, steps)
-
-    def _take_step(self, effect: Apply, begun_s: float, steps: Steps[bool]) -> None:
-        """Apply entries for a few milliseconds.  Usually that is enough for all."""
-        ends_s = time.perf_counter() + TURN_S
+            return
         try:
-            work = next(steps)
-            while work is None and time.perf_counter() < ends_s:
-                work = next(steps)
+            step = next(steps)
         except StopIteration as done:
-            if self.is_busy and effect.entries:  # reads can finish while a long command runs
-                self.is_busy = False
-                self._check_room()
-                self._wake()
             self._finished(effect, begun_s, done.value)
             return
-        self.is_busy = True
         self._replica.node.hold_committed(on=True)
+        ended = partial(self._ended, effect, begun_s)
+        self._work = this_scheduler().start(steps, Priority.APPLY, ended, thread=self._write, after=step)
+        if self._is_stopped:
+            self._work.cancel()
 
-        def go_on(result: object = None) -> None:
-            if isinstance(result, BaseException):
-                self._failure.report_unexpected(result)
-            elif not self._is_stopped:
-                self._failure.guard(lambda: self._take_step(effect, begun_s, steps))
-
-        if work is None:
-            self._loop.call_soon(go_on)
-        else:
-            self._disk_thread.submit(work, go_on, is_write=True)
+    def _ended(self, effect: Apply, begun_s: float, result: object) -> None:
+        """Take the result of entries that took several steps."""
+        if isinstance(result, BaseException):
+            self._failure.report_unexpected(result)
+            return
+        self._work = None
+        self._failure.guard(self._check_room)
+        self._failure.guard(partial(self._finished, effect, begun_s, True))
 
     def _applied(self, batch: AppliedBatch) -> Steps[None]:
         """Let the rest of the member know what was applied.  Clients that wait for it are answered next."""

@@ -2,17 +2,17 @@
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Callable
 from contextlib import closing
+from itertools import islice
 from typing import Final
 
 from kvnode.apply import checks
 from kvnode.apply.applier import AppliedBatch, Applier
 from kvnode.apply.commands import CommandKind
-from kvnode.base.steps import Steps
-from kvnode.base.turn import SHORT_TURN_S, Turn
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.hashing import RevisionHash, StateHash
 from kvnode.mvcc.watch import WatchHub
@@ -20,7 +20,6 @@ from kvnode.pb.rpc_pb2 import TxnRequest
 from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.polling import wait_until
 from kvnode.server.stats import MemberStats
 from kvnode.server.tokens import Tokens
 
@@ -28,9 +27,6 @@ __all__ = ["State"]
 
 #: Size of the state without any keys: the membership and similar records.
 OWN_RECORDS_BYTES: Final = 1024
-
-#: Revisions to hash before the event loop gets its next turn.
-HASH_SLICE: Final = 2000
 
 #: Pause between two looks for space to free, because each one syncs, and a running compaction keeps deleting.
 FREE_PAUSE_S = 0.1
@@ -72,8 +68,8 @@ class State:
         self._read_membership()
         #: Called when FOLLOW commands may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
-        #: All hashes together take only a few milliseconds of each turn.
-        self._hashing = Turn(SHORT_TURN_S)
+        #: Those who wait until the open batch is written.
+        self._awaiting: list[asyncio.Future[None]] = []
         #: For work on the state's database that may take long.
         self.thread = StorageThread(self._loop, "kvnode-state")
 
@@ -84,8 +80,18 @@ class State:
 
     # Changes.
 
+    async def written(self) -> None:
+        """Wait until no batch is open.  That lasts until the caller next waits."""
+        while self.applier.store.is_open:
+            self._awaiting.append(self._loop.create_future())
+            await self._awaiting[-1]
+
     def applied(self, batch: AppliedBatch) -> Steps[None]:
         """Tell watches and tokens what was applied, in steps, before any client gets its answer."""
+        while self._awaiting:
+            future = self._awaiting.pop()
+            if not future.done():
+                future.set_result(None)
         yield from self.auth_changes.tell(self.applier.auth, batch.auth_events)
         applier = self.applier
         if batch.fault is not None:
@@ -203,29 +209,29 @@ class State:
 
         Without ``values_only``, this goes on for as long as any compaction runs.
         """
-        is_done = False
-        while not is_done:  # more may be deleted meanwhile
+        while True:  # more may be deleted meanwhile
             # The database does not have the references of an open batch yet, so their space would be freed.
-            await wait_until(lambda: not self.applier.store.is_paused, math.inf)
-            engine = self.applier.engine
-            is_done = True
-            with closing(engine.free_space(values_only=values_only)) as steps:
-                for step in steps:
-                    is_done = False
-                    if step is None:
-                        await asyncio.sleep(0)
-                    else:
-                        await self.thread.run(step)
-                    if self.applier.engine is not engine:
-                        return  # a snapshot has replaced the state
-            if not is_done:
-                await asyncio.sleep(FREE_PAUSE_S)
+            await self.written()
+            steps = self._freeing(values_only)
+            first = list(islice(steps, 1))
+            if not first:
+                return
+            await this_scheduler().run(steps, Priority.UPKEEP, thread=self.thread.run, after=first[0])
+            await asyncio.sleep(FREE_PAUSE_S)
+
+    def _freeing(self, values_only: bool) -> Steps[None]:
+        engine = self.applier.engine
+        with closing(engine.free_space(values_only=values_only)) as steps:
+            for step in steps:
+                yield step
+                if self.applier.engine is not engine:
+                    return  # a snapshot has replaced the state
 
     async def hash_state(self) -> int:
         """Return a hash of everything in this member's state."""
         begun_s = time.perf_counter()
         hashing = StateHash(self.applier.engine)
-        await self._finish_hash(hashing)
+        await this_scheduler().run(_hash_steps(hashing), Priority.CLIENT)
         self._stats.hash_s.observe(time.perf_counter() - begun_s)
         return hashing.value
 
@@ -233,14 +239,14 @@ class State:
         """Return (hash, compact revision, hashed revision).  Revision 0 means the current one."""
         begun_s = time.perf_counter()
         hashing = RevisionHash(self.applier.store, revision)
-        await self._finish_hash(hashing)
+        await this_scheduler().run(_hash_steps(hashing), Priority.CLIENT)
         self._stats.hash_revision_s.observe(time.perf_counter() - begun_s)
         return hashing.finish(), hashing.compact_revision, hashing.revision
 
-    async def _finish_hash(self, hashing: StateHash | RevisionHash) -> None:
-        await self._hashing.next()
-        while hashing.step(HASH_SLICE):
-            await self._hashing.next()
+
+def _hash_steps(hashing: StateHash | RevisionHash) -> Steps[None]:
+    while hashing.step(RECORDS_PER_STEP):
+        yield None
 
 
 def _do_nothing() -> None:

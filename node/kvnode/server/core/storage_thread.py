@@ -38,8 +38,8 @@ class StorageThread:
         self._submitted += 1
         self._jobs.put((work, done, self._submitted if is_write else 0))
 
-    async def run(self, work: Callable[[], T], *, is_write: bool = False) -> T:
-        """``submit`` as a coroutine.  Return the result, or raise what ``work`` raised."""
+    def run(self, work: Callable[[], T], *, is_write: bool = False) -> asyncio.Future[T]:
+        """``submit`` with a future for the result, or for what ``work`` raised."""
         future: asyncio.Future[T] = self._loop.create_future()
 
         def finished(result: Any) -> None:
@@ -51,7 +51,7 @@ class StorageThread:
                 future.set_result(result)
 
         self.submit(work, finished, is_write=is_write)
-        return await future
+        return future
 
     def close(self) -> None:
         """Finish the queued jobs and end the thread; blocks until then."""

@@ -6,6 +6,8 @@ import time
 
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import RECORDS_PER_STEP
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.errors import CompactedError
 from kvnode.pb.rpc_pb2 import CompactionRequest
@@ -19,8 +21,6 @@ from kvnode.status import KvError
 
 __all__ = ["Compaction"]
 
-#: Maximum number of records that a compaction examines at once, even if --compaction-batch-limit is higher.
-SLICE_RECORDS = 250
 #: Slices get smaller while they take longer than this, for example because each record waits for the disk.
 SLICE_S = 0.01
 MIN_SLICE_RECORDS = 16
@@ -33,8 +33,6 @@ LATE_RECORDS_PER_PUT = 2
 #: So a busy member spreads the work over the time between two compactions, and clients see a steady rate.
 PAUSE_PER_PUT_S = 0.0001
 BUSY_PAUSE_S = 0.02
-#: While a compaction is behind, it takes this much time of each turn of the event loop.
-CATCH_UP_S = 0.005
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +55,7 @@ class Compaction:
         self._saved_index = saved_index
         self._jobs = jobs
         self._stats = stats
-        self._slice_records = min(SLICE_RECORDS, config.compaction_batch_limit)
+        self._slice_records = min(RECORDS_PER_STEP, config.compaction_batch_limit)
 
     def start(self) -> None:
         """Delete compacted revisions in the background, if there are any."""
@@ -77,42 +75,39 @@ class Compaction:
         await self._saved_index.save_if_outdated()
         counted_puts = paused_at_puts = stats.operations.puts
         due_records = 0.0
-        turn_begun_s = time.perf_counter()
-        while (records := self._delete_slice()) is not None:
+        priority = Priority.UPKEEP
+        while self._state.applier.store.is_compacting:
+            await this_scheduler().pause(priority)
+            await self._state.written()
+            records, took_s = self._delete_slice()
             store, puts = self._state.applier.store, stats.operations.puts
             is_late = store.compact_revision > target
             due_records += (puts - counted_puts) * (LATE_RECORDS_PER_PUT if is_late else RECORDS_PER_PUT)
             due_records -= records
             counted_puts = puts
-            took_s = time.perf_counter() - turn_begun_s
-            if store.holds or (not records and not store.is_paused) or due_records <= 0:
+            if records and due_records > 0:
+                priority = Priority.APPLY if is_late else Priority.CLIENT
+            elif store.is_compacting:
                 busy_s = 0.0 if is_late else min((puts - paused_at_puts) * PAUSE_PER_PUT_S, BUSY_PAUSE_S)
-                paused_at_puts = puts
+                priority, paused_at_puts = Priority.UPKEEP, puts
                 await asyncio.sleep(max(self._slice_records * record_pause_s, took_s) + busy_s)
-            elif store.is_paused or took_s >= CATCH_UP_S:
-                await asyncio.sleep(0)
-            else:
-                continue
-            turn_begun_s = time.perf_counter()
         # A newer compaction may have made the saved index unusable, and a restart would then be slow.
         await self._saved_index.save_if_outdated()
         self._jobs.start("freeing space", self._state.free_space)
         stats.compaction_ms.observe((time.time() - stats.compaction_begun_s) * 1000)
 
-    def _delete_slice(self) -> int | None:
-        """Compact a slice, and size the next one.  Return how many records it examined, or None when done."""
+    def _delete_slice(self) -> tuple[int, float]:
+        """Compact a slice, and size the next one.  Return how many records it examined, and its duration."""
         store, records = self._state.applier.store, self._slice_records
         begun_s = time.perf_counter()
-        is_unfinished = store.compact_step(records)
+        store.compact_step(records)
         took_s = time.perf_counter() - begun_s
         self._stats.compaction_slice_ms.observe(took_s * 1000)
-        if not is_unfinished:
-            return None
-        if store.is_paused or store.holds or store.compacted_revision == store.intact_revision:
-            return 0  # the slice may have done nothing
+        if store.holds or store.compacted_revision == store.intact_revision:
+            return 0, took_s  # it is done, or waits for readers
         fitting = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
-        self._slice_records = min(fitting, SLICE_RECORDS, self._config.compaction_batch_limit)
-        return records
+        self._slice_records = min(fitting, RECORDS_PER_STEP, self._config.compaction_batch_limit)
+        return records, took_s
 
     async def follow_policy(self) -> None:
         """As leader: compact as ``--auto-compaction-mode`` and ``--auto-compaction-retention`` say."""

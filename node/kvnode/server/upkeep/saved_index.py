@@ -2,15 +2,14 @@
 
 import asyncio
 import logging
-import math
-import time
 from collections.abc import Iterator
 from functools import partial
 
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import STEP_KEY_BYTES, Steps
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.store import Store
 from kvnode.server.core.state import State
-from kvnode.server.polling import wait_until
 from kvnode.server.upkeep.disk import RESERVE_FREE_TIMES, free_and_reserve_bytes
 from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.index_file import IndexFileWriter
@@ -22,8 +21,6 @@ __all__ = ["SavedIndex"]
 CHECK_S = 1.0
 #: The pause after an attempt, so that a full disk doesn't cause a warning at every check.
 PAUSE_S = 10.0
-#: Copy for this long at a time.  With one piece at a time, clients could add keys as fast as they are copied.
-TURN_S = 0.005
 
 log = logging.getLogger(__name__)
 
@@ -67,11 +64,12 @@ class SavedIndex:
 
     async def _copy(self, store: Store, writer: IndexFileWriter) -> None:
         state, thread = self._state, self._state.thread
-        await _written(store)
+        await state.written()
+        if state.applier.store is not store:
+            return
         revision, pieces = store.copy_index()
-        while some := _take_for_a_turn(pieces):
-            await thread.run(partial(writer.write, *some))
-        await _written(store)
+        await this_scheduler().run(_write(pieces, writer), Priority.UPKEEP, thread=thread.run)
+        await state.written()
         await thread.run(store.engine.sync, is_write=True)
         if state.applier.store is store:  # else the copy may have changes that were never written
             await thread.run(writer.finish)
@@ -83,16 +81,14 @@ class SavedIndex:
         return IndexFileWriter(path, int(reserve * RESERVE_FREE_TIMES))
 
 
-def _take_for_a_turn(pieces: Iterator[bytes]) -> list[bytes]:
-    until_s = time.perf_counter() + TURN_S
-    taken = []
+def _write(pieces: Iterator[bytes], writer: IndexFileWriter) -> Steps[None]:
+    """Write several pieces at a time.  Otherwise clients could add keys as fast as they are copied."""
+    some: list[bytes] = []
     for piece in pieces:
-        taken.append(piece)
-        if time.perf_counter() > until_s:
-            break
-    return taken
-
-
-async def _written(store: Store) -> None:
-    """Wait until all changes are written; a long command takes several turns of the event loop."""
-    await wait_until(lambda: not store.is_paused, math.inf)
+        some.append(piece)
+        if sum(map(len, some)) < STEP_KEY_BYTES:
+            yield None
+        else:
+            yield partial(writer.write, *some)
+            some = []
+    yield partial(writer.write, *some)

@@ -22,7 +22,6 @@ from kvclient.follow import filling
 from kvnode.api.services.maintenance import MaintenanceService
 from kvnode.apply import applier, copying, writes
 from kvnode.apply.genesis import write_genesis
-from kvnode.base.turn import Turn
 from kvnode.lease import lessor
 from kvnode.mvcc import key_blocks, store, watch
 from kvnode.raft import pacing
@@ -157,7 +156,6 @@ def simulated(world: "SimWorld") -> Iterator[None]:
         for name, value in vars(module).items()
         if id(value) in replacements
     ]
-    changes.append((Turn.__init__, "__defaults__", (Turn.__init__.__defaults__[0], world.cpu_s)))
     log = logging.getLogger("kvnode")
     changes += [(log, "handlers", [ErrorLog(world)]), (log, "propagate", False)]
     with ExitStack() as undo:
