@@ -16,7 +16,7 @@ from kvnode.api.port import Call, UnaryCall, UnaryHandler
 from kvnode.apply.following import FillingError
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError, InvalidTokenError, UserEmptyError
-from kvnode.base.turn import Turn
+from kvnode.base.scheduler import this_scheduler
 from kvnode.mvcc.records import varint
 from kvnode.pb.rpc_pb2 import PutResponse, ResponseHeader
 from kvnode.server.core.outcomes import resolver
@@ -76,7 +76,7 @@ class Gate:
         #: The last header, and the revision and term that it contains: many answers share one.
         self._encoded = b""
         self._encoded_of = (0, 0)
-        self._turn = Turn()
+        self._turn = this_scheduler().turn
         self._common_name_is_user = member.config.client_cert_auth
         self._waits_for_fill = member.config.wait_for_fill
 

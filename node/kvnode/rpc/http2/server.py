@@ -19,6 +19,7 @@ from kvnode.api.port import (
     UnaryHandler,
     UnaryMethod,
 )
+from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
 from kvnode.config.node import NodeConfig
 from kvnode.config.urls import Url
@@ -84,7 +85,7 @@ class Http2Server(ConnectionHost):
         self.stats = RpcStats()
         self.memory = memory if memory is not None else HeldMemory(MemoryBudget(config.memory_limit_bytes))
         self.limits = _limits(config, self.memory.budget)
-        self.turn = turn if turn is not None else Turn()
+        self.turn = turn if turn is not None else this_scheduler().turn
         self._config = config
         self._loop = loop
         self._serve_http = serve_http if serve_http is not None else _refuse_http
