@@ -132,26 +132,27 @@ class KeyBlocks:
         at = _find(block, _position(block, key), key)
         group.blocks[block_at] = b"".join((block[:at], _head(key, facts), block[at + _HEAD_BYTES :]))
 
-    def remove(self, key: bytes) -> None:
-        """Remove a key, if it is there."""
+    def remove(self, key: bytes, limit: int = 1) -> int:
+        """Remove a key if it is there, and the next ones of its block, ``limit`` in all.  Return how many."""
         group_at = bisect_right(self._firsts, key, 1) - 1
         group = self._groups[group_at]
         block_at = bisect_right(group.firsts, key, 1) - 1
         block = group.blocks[block_at]
         position = _position(block, key)
         if not _find(block, position, key):
-            return
+            return 0
         records = _records(block)
-        del records[position]
+        count = min(limit, len(records) - position)
+        del records[position : position + count]
         group.blocks[block_at] = _pack(records)
-        group.count -= 1
-        self._count -= 1
+        group.count -= count
+        self._count -= count
         if not group.count:
             if len(self._groups) > 1:
                 del self._groups[group_at]
                 del self._firsts[group_at or 1]  # the first one isn't used
             del group.blocks[1:], group.firsts[1:]
-            return
+            return count
         # The removed key must not stay in ``firsts``: it may be large, and no quota counts it there.
         if not records:
             del group.blocks[block_at], group.firsts[block_at]
@@ -163,6 +164,7 @@ class KeyBlocks:
         _merge(group, block_at)
         self._merge_groups(group_at + 1)
         self._merge_groups(group_at)
+        return count
 
     def count_before(self, key: bytes) -> int:
         """Return how many keys are below ``key``."""

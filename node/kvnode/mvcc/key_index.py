@@ -127,21 +127,33 @@ class KeyIndex:
         self._append(key, entry, packed)
         return create_revision, version, previous
 
-    def delete(self, key: bytes, main: int, packed: int) -> int:
-        """Record the deletion of a live key.  Return the packed revision of its last version."""
+    def delete(self, key: bytes, main: int, packed: int, listed: int = 0) -> int:
+        """Record the deletion of a live key.  Return the packed revision of its last version.
+
+        ``listed`` is that revision if ``unlist`` was called for the key.
+        """
         entry = self._histories.get(key)
         if entry is None:
-            previous = self._live.facts(key)[0]
+            previous = listed or self._live.facts(key)[0]
             self._histories[key] = _history([0, 0, previous, packed])
         else:
             previous = entry[-1]
             entry[0] = 0
             entry[1] = 0
             self._append(key, entry, packed)
-        self._live.remove(key)
+        if not listed:
+            self._live.remove(key)
         self._dead.add(key)
         self._record_flip(main, key, -1)
         return previous
+
+    def unlist(self, versions: list[tuple[bytes, int]]) -> None:
+        """Begin to ``delete`` all keys of a ``slice``.  This rebuilds each block once, not once per key."""
+        done = 0
+        while done < len(versions):
+            count = self._live.remove(versions[done][0], len(versions) - done)
+            assert count
+            done += count
 
     def adopt(self, key: bytes, main: int, packed: int, create_revision: int, version: int) -> None:
         """Record a change from a snapshot, in which the key's earlier changes may be missing."""
