@@ -318,13 +318,13 @@ class Store:
         elif self.leases:
             self.leases.pop(key, None)
 
-    def delete(self, key: bytes) -> None:
-        """Delete a live key in the open transaction."""
+    def delete(self, key: bytes, listed: int = 0) -> None:
+        """Delete a live key in the open transaction.  For ``listed``, see ``KeyIndex.delete``."""
         main = self._main
         sub = self._sub
         self._sub = sub + 1
         packed = main << MAIN_SHIFT | sub << 1 | 1
-        previous = self.index.delete(key, main, packed)
+        previous = self.index.delete(key, main, packed, listed)
         record = encode_tombstone(key)
         self._put_record(revision_key(main, sub, True), record)
         self._young[packed] = record
