@@ -4,7 +4,7 @@ Single commands, transactions and revoked leases all use this module, so that th
 records always agree on a key's lease.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from kvnode.apply.errors import KeyNotFoundError
@@ -20,7 +20,7 @@ from kvnode.status import KvError
 
 __all__ = ["KeyWriter"]
 
-#: A step deletes this many keys, which takes some 2 ms.
+#: A step deletes this many keys, which takes up to 2 ms.
 STEP_KEYS: Final = 200
 
 
@@ -94,14 +94,16 @@ class KeyWriter:
             last: bytes | None = None
             if range_end:
                 versions, last = index.slice(start, stop, step_keys)
-                keys = [key for key, _ in versions]
             else:
-                keys = [start] if index.latest(start) else []
+                packed = index.latest(start)
+                versions = [(start, packed)] if packed else []
             if response is not None and request.prev_kv:
-                for key in keys:
-                    response.prev_kvs.append(store.previous_pair(index.latest(key)))
-            self._delete(keys)
-            deleted += len(keys)
+                for _, packed in versions:
+                    response.prev_kvs.append(store.previous_pair(packed))
+            index.unlist(versions)
+            for key, packed in versions:
+                self._delete(key, packed)
+            deleted += len(versions)
             if last is None:
                 break
             yield None
@@ -115,13 +117,13 @@ class KeyWriter:
         for step, some in enumerate(slices_of(keys, STEP_KEYS)):
             if step:
                 yield None
-            self._delete(some)
+            for key in some:
+                self._delete(key, 0)
 
-    def _delete(self, keys: Iterable[bytes]) -> None:
+    def _delete(self, key: bytes, listed: int) -> None:
         store = self._store
         leases = store.leases
-        for key in keys:
-            lease = leases.get(key, 0) if leases else 0
-            store.delete(key)
-            if lease:
-                self._lessor.detach(key, lease)
+        lease = leases.get(key, 0) if leases else 0
+        store.delete(key, listed)
+        if lease:
+            self._lessor.detach(key, lease)
