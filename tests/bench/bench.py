@@ -65,6 +65,7 @@ SWEEPS = {
     "watchers-many-keys": Sweep("watchers of 10,000 keys", "watchers", sweeps.watchers_of_many_keys),
     "leases": Sweep("leases", "leases", sweeps.leases),
     "long-work": Sweep("long work", "long_work", sweeps.long_work),
+    "deletion": Sweep("deletion", "deletion", sweeps.deletion),
     "long-work-objects": Sweep("long work on objects", "long_work_objects", kubernetes_sweeps.long_work),
     "long-work-alone": Sweep(
         "long work on one member", "long_work_objects", kubernetes_sweeps.long_work_alone

@@ -42,6 +42,7 @@ _STEADY = (
 
 #: The columns of each table. The JSON file has all figures.
 COLUMNS = {
+    "deletion": ("read_max_ms", "sync_max_ms", "cpu_s"),
     "clients, etcd's benchmark": _ETCDS,
     "clients over TLS, etcd's benchmark": _ETCDS,
     "clients, own load": (*_ETCDS, "put_cpu_us", "range_cpu_us"),

@@ -65,6 +65,7 @@ class Sizes:
     members: tuple[int, ...] = (1, 3, 5)
     long_work: tuple[int, ...] = (100_000,)
     long_work_objects: tuple[int, ...] = (20_000,)
+    deletion: tuple[int, ...] = (300_000,)
     listed: int = 20_000
     load_s: float = 2.0
 
@@ -691,6 +692,26 @@ async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerat
     """Three members with x keys. Measures the longest put during long operations."""
     for count in sizes.long_work:
         yield count, await puts_during_long_work(command, directory, fill, count, min(count, sizes.listed))
+
+
+async def deletion(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """One member with x keys. Measures the longest linearizable read while one request deletes them all."""
+    for count in sizes.deletion:
+        with running_cluster(command, 1, directory / str(count)) as cluster:
+            await until_ready(cluster)
+            async with connected(cluster.endpoints[0], 2) as [reader, worker]:
+                await fill([worker], 0, count)
+                request, cpu_s, longest_s = pb.DeleteRangeRequest(**EVERYTHING), cluster.cpu_s(), 0.0
+                with _timed_syncs(cluster.logs[0].with_name("syncs")) as syncs_s:
+                    deleting = asyncio.create_task(call(worker, KV + "DeleteRange", request))
+                    while not deleting.done():
+                        begun_s = time.perf_counter()
+                        await revision_of(reader)
+                        longest_s = max(longest_s, time.perf_counter() - begun_s)
+                await deleting
+                figures = {"read_max_ms": longest_s * 1e3, "sync_max_ms": max(syncs_s) * 1e3}
+                figures["cpu_s"] = cluster.cpu_s() - cpu_s
+        yield count, figures
 
 
 async def puts_during_long_work(
