@@ -283,6 +283,24 @@ class SimFaults:
             elif len(voters) > 1:
                 self._change(process, Reconfiguration.remove, rng.choice(voters + learners))
 
+    def change_readers(self) -> None:
+        """Add the missing readers at once, or remove some, or try to promote one as a careless tool would."""
+        world = self._world
+        process, rng = world.somebody(), world.chance
+        if process is None:
+            return
+        readers = [record.id for record in process.applier.membership.readers]
+        choice = rng.random()
+        if len(readers) < world.plan.readers and not self.changing:
+            for _ in range(world.plan.readers - len(readers)):
+                self._last_id += 1
+                self._change(process, Reconfiguration.add_reader, [url_of(self._last_id)])
+        elif readers and choice < 0.15:
+            for reader in rng.sample(readers, rng.randint(1, len(readers))):
+                self._change(process, Reconfiguration.remove, reader)
+        elif readers and choice < 0.5:
+            self._change(process, Reconfiguration.promote, rng.choice(readers))
+
     def _add(self, process: Process, *, is_learner: bool) -> None:
         self._last_id += 1
         self._change(process, Reconfiguration.add, [url_of(self._last_id)], is_learner)

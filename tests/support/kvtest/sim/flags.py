@@ -47,6 +47,7 @@ def config_of(world: "SimWorld", member_id: MemberId) -> NodeConfig:
         warning_apply_duration_s=0.0,
         strict_reconfig_check=rng.random() < 0.2,
         max_learners=plan.max_members,
+        feature_level_delay_s=0.0 if plan.readers else _defaults().feature_level_delay_s,
         pace_messages=rng.random() < 0.8,
         rolling_hash_check_time_s=2.0,
         corrupt_check_time_s=3.0 if checks_hashes else 0.0,

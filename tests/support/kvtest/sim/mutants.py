@@ -262,6 +262,41 @@ MUTANTS = (
         "frozen-leaders",
     ),
     Mutant(
+        "reader-asks-nobody",
+        "as a reader, answers linearizable reads without asking the leader",
+        "kvnode.server.core.consensus:Consensus.linearizable",
+        "self._reads.add(done, self._loop.time())",
+        "done(None) if self._state.is_reader else self._reads.add(done, self._loop.time())",
+        "readers",
+    ),
+    Mutant(
+        "reader-reads-what-it-has",
+        "as leader, confirms a reader's reads at the last entry that the reader has",
+        "kvnode.raft.read_index:start",
+        "reads.add(state.log.commit_index, read)",
+        "asker = state.tracker.progress.get(read.from_id)\n"
+        "    is_learner = asker is not None and asker.is_learner\n"
+        "    reads.add(min(asker.match_index, state.log.commit_index) if is_learner"
+        " else state.log.commit_index, read)",
+        "readers",
+    ),
+    Mutant(
+        "reader-promoted",
+        "promotes a reader like a learner",
+        "kvnode.apply.membership:Membership.check",
+        "if member.is_reader and not change.is_reader:",
+        "if False:",
+        "readers",
+    ),
+    Mutant(
+        "full-reader-stops-writes",
+        "as a reader, raises the NOSPACE alarm when its disk is nearly full",
+        "kvnode.server.upkeep.disk:Disk._check_room",
+        "if not self._state.is_reader:",
+        "if True:",
+        "readers",
+    ),
+    Mutant(
         "read-before-first-commit",
         "answers linearizable reads before it has committed an entry in its term",
         "kvnode.raft.read_index:start",

@@ -63,6 +63,9 @@ class SimPlan:
     user_changes: float = 0.0
     alarms: float = 0.0
     max_members: int = 7
+    #: Readers are added up to this number, removed, and offered a promotion.
+    readers: int = 0
+    reader_changes: float = 0.0
     #: Unless this is 0, the cluster follows a source at first, and switches during the run.
     follower_kills: float = 0.0
 
@@ -125,6 +128,18 @@ PLANS = {
     ),
     "any-requests": SimPlan(requests=60.0, writes=10.0, conf_changes=0.5, log_entries=40),
     "following": SimPlan(follower_kills=0.3, writes=25.0, renewals=20.0, crashes=0.12, repair_s=(0.01, 0.5)),
+    "readers": SimPlan(
+        readers=3, reader_changes=1.5, reads=40.0, transfers=0.3, full_disks=0.3, log_entries=60, seconds=15.0
+    ),
+    "readers-of-changing-members": SimPlan(
+        voters=1,
+        readers=2,
+        reader_changes=1.5,
+        conf_changes=0.7,
+        user_changes=1.0,
+        backups=0.0,
+        max_members=4,
+    ),
 }
 
 
@@ -166,6 +181,7 @@ _RATES = {
     "user_changes": "u",
     "alarms": "a",
     "follower_kills": "g",
+    "reader_changes": "h",
 }
 _KINDS = {letter: kind for kind, letter in _RATES.items()}
 

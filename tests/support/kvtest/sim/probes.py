@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.apply.applier import AppliedBatch, Applier
 from kvnode.base.steps import Steps
+from kvnode.pb.rpc_pb2 import AlarmType
 from kvnode.raft.config import RaftConfig
 from kvnode.raft.messages import Message
 from kvnode.raft.quorum import majority
@@ -149,6 +150,8 @@ class WatchedReplica(Replica):
             )
         if world.rng.random() < 0.05 or batch.membership_changed:  # because it is expensive
             self._check_state()
+        if batch.membership_changed or batch.alarms_changed:
+            self._readers_hold_up_nothing()
         if batch.membership_changed:
             world.faults.start_newcomers(self.applier.membership.members)
         if self.log.first_index() > self._first_index:
@@ -166,6 +169,15 @@ class WatchedReplica(Replica):
         self._first_index = self.log.first_index()
         self._revision_goes_on()
         self._check_state()
+
+    def _readers_hold_up_nothing(self) -> None:
+        """Check that no reader votes, and that none stops the cluster's writes for lack of space."""
+        readers, applier = self._world.readers, self.applier
+        readers.update(record.id for record in applier.membership.readers)
+        if voting := readers.intersection(applier.conf_state.voters):
+            raise InvariantBrokenError(f"readers have become voters: {voting}")
+        if full := readers.intersection(member for member, _ in applier.alarms.raised(AlarmType.NOSPACE)):
+            raise InvariantBrokenError(f"readers have raised the NOSPACE alarm: {full}")
 
     def _check_state(self) -> None:
         with self._process.disk.without_damage():

@@ -103,6 +103,7 @@ def _unfinished(world: "SimWorld") -> str | None:
             (consensus.applying.is_busy, "applies a command"),
             (len(consensus.proposals) or len(consensus._reads), "has requests without an answer"),
             (not process.member.is_published, "is not ready"),
+            (process.member.state.is_reader and process.member.readers.problem, "has not caught up"),
             (consensus.refuses_clients, "refuses clients"),
             (process.store.is_compacting, "compacts"),
         ):

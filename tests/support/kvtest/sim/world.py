@@ -78,6 +78,8 @@ class SimWorld:
         self.jumped_s = 0.0
         #: Members that were removed or lost for good. They are never started again.
         self.retired: set[MemberId] = set()
+        #: All members that were ever added as readers.
+        self.readers: set[MemberId] = set()
         #: Set when the faults have ended.
         self.is_calm = False
         self.network = SimNetwork(self)
@@ -103,6 +105,7 @@ class SimWorld:
             "wiped_disks": self.faults.wipe_disk,
             "transfers": self.faults.transfer,
             "conf_changes": self.faults.change_members,
+            "reader_changes": self.faults.change_readers,
             "stops": self.faults.stop,
             "silent_senders": self.faults.silence_sender,
             "backups": self.backups.take,
