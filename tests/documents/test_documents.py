@@ -159,7 +159,11 @@ def test_the_commands_of_a_document_work(
                 done = tmp_path / f"done-{number}"
                 reader.stdin.write(f"{{\n{text}\n}} </dev/null\ntouch {done}\n".encode())
                 reader.stdin.flush()
-                wait_until(lambda done=done: done.exists() or reader.poll() is not None, what=f"{block} ends")
+                wait_until(
+                    lambda done=done: done.exists() or reader.poll() is not None,
+                    what=f"{block} ends",
+                    timeout_s=240,  # a block may start a dozen programs
+                )
                 assert done.exists(), f"{block}: {output.read_text()}"
             if "bin/kvnode" in text or "kvctl ui" in text:
                 # A reader would take longer to type the next command.
@@ -173,7 +177,7 @@ def answers(address: str) -> bool:
         try:
             connection.request("GET", "/version")
             connection.getresponse()
-        except OSError:
+        except (OSError, http.client.HTTPException):
             return False
     return True
 

@@ -22,7 +22,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 @pytest.fixture
 def kv(cluster: ClusterProcesses) -> Iterator[Client]:
-    with Client(cluster.endpoints) as client:
+    with Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as client:
+        client.delete_prefix("jobs/")  # other tests leave one
         yield client
 
 

@@ -14,17 +14,14 @@ from kvclient.backup.errors import BackupError
 from kvclient.backup.proving import prove
 from kvclient.backup.restoring import restore_file
 from kvclient.backup.retention import Retention
-from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
 from kvclient.stores import Key, StoreOptions, open_store
-from kvtest.archives import QUICK, archiving, back_up_and_restore, caught_up, until
+from kvtest.archives import NEVER, QUICK, archiving, back_up_and_restore, caught_up, until
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.e2e.s3 import running_s3
 from kvtest.processes import ClusterProcesses
 
 pytestmark = pytest.mark.slow
-
-NEVER = Schedule("0 0 29 2 *")
 
 
 @pytest.fixture(scope="module")
@@ -112,7 +109,7 @@ async def test_a_snapshot_that_somebody_deletes_is_replaced(
     client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lost: str
 ) -> None:
     monkeypatch.setattr("kvclient.backup.archiver._CHECK_S", 0.05)
-    async with archiving(client, archive, replace(QUICK, schedule=NEVER)) as archiver:
+    async with archiving(client, archive) as archiver:
         await caught_up(archiver)
         first = archiver.status.snapshot
         for path in list((tmp_path / "archive").glob(f"*/snapshots/{lost}")):
@@ -138,7 +135,7 @@ async def test_a_new_key_alone_restores_the_latest_state(client: Client, tmp_pat
     store = open_store(str(tmp_path / "archive"))
     old, new = Archive(store, Key.generate()), Archive(store, Key.generate())
     first = await Archiver(client, old, Settings()).run_once()
-    async with archiving(client, new, replace(QUICK, schedule=NEVER)) as archiver:
+    async with archiving(client, new) as archiver:
         await until(lambda: archiver.status.snapshot not in (None, first))
         revision = (await client.put("key")).header.revision
         await caught_up(archiver)
@@ -156,7 +153,7 @@ async def test_a_restore_warns_of_a_time_at_which_no_archiver_ran(
     await client.put("key")
     real_ns = time.time_ns
     monkeypatch.setattr(time, "time_ns", lambda: real_ns() + 3600 * 10**9)
-    async with archiving(client, archive, replace(QUICK, schedule=NEVER)) as archiver:
+    async with archiving(client, archive) as archiver:
         await until(lambda: archiver.status.revision > first.revision)
     for minutes, warns in ((0, False), (30, True)):
         point = Point(time_ms=first.time_ms + minutes * 60_000)

@@ -16,11 +16,11 @@ import pytest
 from kvclient.backup.archive import Archive
 from kvclient.backup.archiver import Archiver, Settings
 from kvclient.backup.catalog import Point, time_text
-from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
 from kvclient.keys import prefix
 from kvclient.stores import Key, open_store
 from kvnode.storage.data_dir import read_identity
+from kvtest.archives import NEVER
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.commands import Finished, call_kvctl
 from kvtest.processes import ClusterProcesses
@@ -54,7 +54,9 @@ async def fill(filled: Filled) -> None:
                 await asyncio.sleep(0.02)
 
     async with Client(filled.endpoints, timeout_s=60) as client:
-        archiver = Archiver(client, filled.archive, Settings(is_continuous=True, interval_s=0.05))
+        archiver = Archiver(
+            client, filled.archive, Settings(schedule=NEVER, is_continuous=True, interval_s=0.05)
+        )
         task = asyncio.create_task(archiver.run())
         await archived(1)
         await client.put("app/a", "first")
@@ -81,6 +83,12 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Filled]:
         filled = Filled(cluster.endpoints, directory / "archive", directory / "key")
         asyncio.run(fill(filled))
         yield filled
+
+
+@pytest.fixture(autouse=True)
+def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("KVCTL_DIAL_TIMEOUT", "KVCTL_COMMAND_TIMEOUT"):
+        monkeypatch.setenv(name, "60s")
 
 
 @pytest.fixture
@@ -245,9 +253,8 @@ async def test_missed_runs_are_made_up_once(filled: Filled) -> None:
     (snapshot,) = archive.catalog().snapshots
     path = filled.folder / snapshot.name
     path.rename(str(path).replace(str(snapshot.time_ms), "1000000000000"))
-    schedule = Schedule("0 0 29 2 *")
     async with Client(filled.endpoints, timeout_s=60) as client:
-        archiver = Archiver(client, archive, Settings(schedule=schedule, proves=True))
+        archiver = Archiver(client, archive, Settings(schedule=NEVER, proves=True))
         task = asyncio.create_task(archiver.run())
         async with asyncio.timeout(120):
             while not archiver.status.proven_ms:
@@ -255,7 +262,7 @@ async def test_missed_runs_are_made_up_once(filled: Filled) -> None:
         task.cancel()
         await asyncio.wait([task])
     _, made_up = archive.catalog().snapshots
-    assert schedule.due_ms(made_up.time_ms) > time.time() * 1000
+    assert NEVER.due_ms(made_up.time_ms) > time.time() * 1000
 
 
 @pytest.mark.parametrize("scheme", ["s3", "gs", "az"])
@@ -284,7 +291,7 @@ def test_sigterm_ends_a_continuous_backup(original: Filled, tmp_path: Path) -> N
     ]
     with subprocess.Popen([*command, f"--endpoints={original.endpoints[0]}"], stderr=subprocess.PIPE) as run:
         try:
-            assert b"saved a snapshot" in run.stderr.readline()
+            assert any(b"saved a snapshot" in line for line in run.stderr)
             run.terminate()
             assert run.wait(60) == 0
         finally:

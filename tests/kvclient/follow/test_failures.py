@@ -13,7 +13,6 @@ from kvclient.errors import CompactedError, KvClientError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.follow.follower import Follower
-from kvclient.follow.steps import Steps
 from kvclient.keys import everything
 from kvclient.methods import ALARM
 from kvclient.tokens import Credentials
@@ -22,7 +21,7 @@ from kvnode.apply.changes import Change, Kind, encode_events
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, RelayRequest
 from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
-from kvtest.following import caught_up, contents, eventually, following
+from kvtest.following import caught_up, contents, eventually, following, last_steps
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
 
@@ -31,18 +30,6 @@ Connect = Callable[..., Client]
 
 pytestmark = pytest.mark.slow
 SOURCES = ["etcd", *(pytest.param(kind, marks=pytest.mark.nightly) for kind in ("kvnode", "etcd37"))]
-
-
-async def last_steps(target: Client) -> Steps:
-    """Go on with the attempt of a follower that has ended. Its requests under way are out of date then."""
-    while True:
-        state = (await control.status(target)).state
-        old, state.attempt = state.attempt, control.new_id()
-        try:
-            await Steps(target, old).send(FollowRequest(step=FollowRequest.ATTACH, attach=state))
-        except KvClientError:
-            continue
-        return Steps(target, state.attempt)
 
 
 @pytest.mark.parametrize("kind", SOURCES)

@@ -15,7 +15,7 @@ from kvclient.tokens import Credentials
 from kvclient.txn import op_delete, op_put
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvtest.certificates import TestAuthority
-from kvtest.following import caught_up, contents, eventually, following
+from kvtest.following import caught_up, contents, eventually, following, last_steps
 from kvtest.processes import ClusterProcesses
 
 Start = Callable[..., ClusterProcesses]
@@ -121,6 +121,7 @@ async def test_only_the_source_lets_leases_expire_until_the_switch(start: Start,
                 continue
             break
         await caught_up(source, target)
+    await last_steps(target)  # the lease's end may be on its way
     before = await contents(target)
     await asyncio.sleep(4)  # twice the TTL
     assert await contents(target) == before

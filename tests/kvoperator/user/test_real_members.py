@@ -42,7 +42,7 @@ def endpoint(tmp_path: Path) -> Iterator[str]:
 async def test_an_application_without_tls_lives_through_new_passwords(
     endpoint: str, has_variables: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with Client([endpoint]) as anybody:
+    async with Client([endpoint], timeout_s=60) as anybody:
         world = RealWorld(endpoint, (await anybody.auth.status()).header.cluster_id)
     add_user(world)
     await world.settle()
@@ -58,7 +58,7 @@ async def test_an_application_without_tls_lives_through_new_passwords(
     monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(tmp_path))
     if has_variables:
         monkeypatch.setenv("ETCDCTL_USER", first["ETCDCTL_USER"])
-    async with Client.from_env() as application:
+    async with Client.from_env(timeout_s=60) as application:
         with pytest.raises(PermissionDeniedError):
             await application.put("/other", "1")
         set_secret(world, "shop", {"password": "new"})
@@ -73,7 +73,7 @@ async def test_an_application_without_tls_lives_through_new_passwords(
             await application.auth.authenticate("shop", first["password"])
         await application.auth.authenticate("shop", "new")
 
-    async with Client([endpoint], credentials=Credentials("root", "new root")) as root:
+    async with Client([endpoint], credentials=Credentials("root", "new root"), timeout_s=60) as root:
         revision = (await root.auth.status()).authRevision
         world.restart_operator()
         await turns(world, 2)

@@ -12,10 +12,13 @@ from kvclient.backup.catalog import Point
 from kvclient.backup.proving import prove
 from kvclient.backup.restoring import restore_file
 from kvclient.backup.retention import Retention
+from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
 from kvclient.stores import Key, Store
 
-QUICK = Settings(is_continuous=True, interval_s=0.05, hash_interval_s=0.2)
+NEVER = Schedule("0 0 29 2 *")
+"""With the default schedule, a test that runs at midnight would find one more snapshot."""
+QUICK = Settings(schedule=NEVER, is_continuous=True, interval_s=0.05, hash_interval_s=0.2)
 
 
 async def until(condition: Callable[[], object]) -> None:

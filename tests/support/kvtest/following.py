@@ -13,10 +13,11 @@ from kvclient.aio import Client
 from kvclient.errors import KvClientError
 from kvclient.follow import control
 from kvclient.follow.follower import Follower
+from kvclient.follow.steps import Steps
 from kvclient.keys import everything
-from kvnode.pb.follow_pb2 import FollowState
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 
-__all__ = ["FollowerProcess", "caught_up", "contents", "eventually", "following"]
+__all__ = ["FollowerProcess", "caught_up", "contents", "eventually", "following", "last_steps"]
 
 TIMEOUT_S = 90.0
 
@@ -62,6 +63,18 @@ async def following(
         running.cancel()
         waiting.cancel()
         await asyncio.gather(running, waiting, return_exceptions=True)
+
+
+async def last_steps(target: Client) -> Steps:
+    """Go on with the attempt of a follower that has ended. Its requests under way are out of date then."""
+    while True:
+        state = (await control.status(target)).state
+        old, state.attempt = state.attempt, control.new_id()
+        try:
+            await Steps(target, old).send(FollowRequest(step=FollowRequest.ATTACH, attach=state))
+        except KvClientError:
+            continue
+        return Steps(target, state.attempt)
 
 
 async def contents(client: Client) -> dict[str, Any]:
