@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kvtest.certificates import TestAuthority
+from kvtest.chaos.network import Network
 from kvtest.ports import free_ports
 from kvtest.processes import MemberFiles
 
@@ -133,23 +134,33 @@ class Cluster:
 
 @contextlib.contextmanager
 def running_cluster(
-    command: str, count: int, directory: Path, flags: str = "", *, is_tls: bool = False
+    command: str,
+    count: int,
+    directory: Path,
+    flags: str = "",
+    *,
+    is_tls: bool = False,
+    network: Network | None = None,
 ) -> Iterator[Cluster]:
     """Start ``count`` members with etcd's flags and kill them at the end.
 
-    With ``is_tls``, clients and members use TLS with certificates on both sides.
+    With ``is_tls``, clients and members use TLS with certificates on both sides. With ``network``, each
+    member gets a host there, whose name is that of ``directory`` and the member's index.
     """
     directory.mkdir(parents=True, exist_ok=True)
     tls = TestAuthority(directory / "tls").issue("bench") if is_tls else None
     scheme = "http" if tls is None else "https"
     ports = free_ports(2 * count)
-    clients = [f"127.0.0.1:{port}" for port in ports[:count]]
-    peers = [f"{scheme}://127.0.0.1:{port}" for port in ports[count:]]
+    hosts = [f"{directory.name}{index}" for index in range(count)]
+    addresses = [network.add(host) if network else "127.0.0.1" for host in hosts]
+    clients = [f"{address}:{port}" for address, port in zip(addresses, ports[:count], strict=True)]
+    peers = [f"{scheme}://{address}:{port}" for address, port in zip(addresses, ports[count:], strict=True)]
     initial = ",".join(f"m{index}={url}" for index, url in enumerate(peers))
     shared = {"initial-cluster": initial, "initial-cluster-token": "bench", **_tls_flags(tls)}
     words = [*shlex.split(f"{command} {flags}"), *(f"--{name}={value}" for name, value in shared.items())]
     commands = [
-        [*words, *_own_flags(index, directory, f"{scheme}://{clients[index]}", peers[index])]
+        (network.inside(hosts[index]) if network else [])
+        + [*words, *_own_flags(index, directory, f"{scheme}://{clients[index]}", peers[index])]
         for index in range(count)
     ]
     cluster = Cluster(commands, clients, [directory / f"m{i}.log" for i in range(count)], tls)

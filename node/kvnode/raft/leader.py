@@ -122,7 +122,10 @@ def _check_loss(state: RaftState, from_id: MemberId, progress: Progress) -> None
     """Check once per heartbeat whether an append was lost, because a lost append gets no response."""
     progress.check_loss = False
     if progress.state is ProgressState.PROBE:
-        progress.probe_sent = False
+        if progress.probe_sent:
+            # Heartbeats overtake entries, so the probe may still be on its way.  Copies of its entries would
+            # clog a slow link.
+            send_append(state, from_id, progress, with_entries=False)
         state.dirty = True
     elif progress.state is ProgressState.REPLICATE and progress.match_index < state.log.last_index:
         # An empty append after the last sent entry: a member that lacks entries rejects it.

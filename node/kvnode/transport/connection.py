@@ -33,6 +33,11 @@ _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", 18)
 #: each time.  With half of all peer packets lost for 1 s, writes stopped for 0.65 s instead of 1.15 s
 #: (medians of 20).  The chaos run's fault "short loss" measures it again.
 _TCP_THIN_LINEAR_TIMEOUTS = 16
+#: From Linux 6.15 on, these bound the wait before a lost packet is repeated: 50 ms to 1 s instead of 0.2 s to
+#: 2 min.  The minimum is above the 40 ms by which a receiver may delay its acknowledgement.  With 10 % packet
+#: loss, they double the writes per second (``make bench-loss``).
+_TCP_RTO_MAX_MS = 44
+_TCP_RTO_MIN_US = 45
 
 
 class PeerConnection:
@@ -70,6 +75,9 @@ class PeerConnection:
                     # With BBR, that option has no effect.  Reno is the alternative that needs no privileges.
                     if sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).startswith(b"bbr"):
                         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+                    # Last, because older kernels refuse them.
+                    sock.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MIN_US, 50_000)
+                    sock.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, 1_000)
         if self._on_open is not None:
             self._on_open(self)
 

@@ -25,6 +25,8 @@ class Purpose(StrEnum):
     """What a connection is for."""
 
     RAFT = "raft"
+    #: A second connection for small Raft messages.  Only members of feature level 1 or higher know it.
+    CONTROL = "control"
     SNAPSHOT = "snapshot"
     #: A process without an identity yet asks for the membership.
     JOIN = "join"

@@ -1,7 +1,16 @@
-"""The outgoing connection to one peer: connects and reconnects, and sends messages and calls."""
+"""The outgoing connections to one peer: connects and reconnects, and sends messages and calls.
+
+The main connection can carry everything.  On a slow or lossy network, entries queue up in it for seconds, and
+heartbeats that waited behind them would cause needless elections.  So small messages take a second one, the
+control connection.  They may overtake entries, which Raft allows.
+
+The control connection is open only while pings get through the main one.  Otherwise a leader whose entries
+never arrive could stay leader by its heartbeats alone.
+"""
 
 import asyncio
 import contextlib
+import dataclasses
 import logging
 import ssl
 import time
@@ -13,7 +22,7 @@ from kvnode.server.stats import PeerStats
 from kvnode.status import KvError, StatusCode
 from kvnode.transport.connection import PeerConnection, dial
 from kvnode.transport.frames import FRAME_HEAD_BYTES, PING, RESPONSE_HEAD, FrameType, frame, request_frame
-from kvnode.transport.handshake import Hello, RefusedError, RefusedReason
+from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReason
 
 __all__ = ["CallError", "PeerLink", "PeerUnreachableError", "connect_to_peer"]
 
@@ -26,6 +35,11 @@ CONNECT_TIMEOUT_S = 2.0
 
 #: How often the round trip to a peer is measured (about etcd's interval).
 PING_INTERVAL_S = 5.0
+#: The first ping on a connection leaves before any entries, so its answer doesn't show that they get through.
+#: The second follows after this time, in which a leader has sent what the peer lacks.
+SECOND_PING_S = 1.0
+#: The feature level from which a peer accepts a control connection.
+CONTROL_LEVEL = 1
 
 _CODES = frozenset(map(int, StatusCode))
 
@@ -98,7 +112,7 @@ async def connect_to_peer(
 
 
 class PeerLink:
-    """Keeps a connection to one peer open, and sends this member's messages and calls."""
+    """Keeps the connections to one peer open, and sends this member's messages and calls."""
 
     def __init__(
         self,
@@ -123,6 +137,8 @@ class PeerLink:
         self._on_refused = on_refused
         self._on_gone = on_gone
         self._connection: PeerConnection | None = None
+        self._control: PeerConnection | None = None
+        self._control_task: asyncio.Task[None] | None = None
         self._lost = asyncio.Event()
         #: Set to connect now instead of after the pause, because the peer has just connected to this member.
         self.connect_now = asyncio.Event()
@@ -146,7 +162,13 @@ class PeerLink:
 
     def send(self, frames: bytes) -> bool:
         """Send encoded frames.  Return False if they were dropped."""
-        connection = self._connection
+        return self._write(self._connection, frames)
+
+    def send_control(self, frames: bytes) -> bool:
+        """Like ``send``, but the frames don't wait behind others if there is a control connection."""
+        return self._write(self._control, frames) or self._write(self._connection, frames)
+
+    def _write(self, connection: PeerConnection | None, frames: bytes) -> bool:
         if connection is None or connection.is_blocked or connection.is_closed:
             return False
         connection.write(frames)
@@ -160,12 +182,17 @@ class PeerLink:
             CallError: The peer's own error.
             PeerUnreachableError: No answer in time.
         """
+        return await self._call(self._connection, method, payload, timeout_s)
+
+    async def _call(
+        self, connection: PeerConnection | None, method: str, payload: bytes, timeout_s: float
+    ) -> bytes:
         self._next_call += 1
         call_id = self._next_call
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._calls[call_id] = answer
         try:
-            if not self.send(request_frame(call_id, method, payload)):
+            if not self._write(connection, request_frame(call_id, method, payload)):
                 raise PeerUnreachableError
             async with asyncio.timeout(timeout_s):
                 return await answer
@@ -177,6 +204,7 @@ class PeerLink:
     async def close(self, *, answer_timeout_s: float = 0.0) -> None:
         """Stop reconnecting and close; waits up to ``answer_timeout_s`` for the answers to current calls."""
         self._task.cancel()
+        self._close_control()
         self._stats.is_connected = False
         if self._calls and answer_timeout_s and self.is_connected:
             await asyncio.wait(list(self._calls.values()), timeout=answer_timeout_s)
@@ -220,7 +248,8 @@ class PeerLink:
                 log.info("connected to peer %x at %s", self.member_id, url)
                 self._stats.is_connected = True
                 if not connection.is_closed:
-                    await self._measure_round_trips()
+                    await self._ping_until_lost(connection)
+                self._close_control()
                 self._connection, self.connected_since_s = None, None
                 self._stats.is_connected = False
                 self._stats.disconnects += 1
@@ -232,16 +261,49 @@ class PeerLink:
                     await self.connect_now.wait()
             pause_s = min(2 * pause_s, RECONNECT_MAX_S)
 
-    async def _measure_round_trips(self) -> None:
-        """Measure the round trip to the peer regularly until the connection is lost."""
+    async def _ping_until_lost(self, connection: PeerConnection) -> None:
+        """Measure the round trip regularly, and keep a control connection while the pings are answered."""
+        is_first = True
         while not self._lost.is_set():
             begun_s = time.perf_counter()
-            with contextlib.suppress(KvError):
-                await self.call(PING, b"", PING_INTERVAL_S)
+            try:
+                await self._call(connection, PING, b"", PING_INTERVAL_S)
+            except KvError:
+                self._close_control()
+            else:
                 self._stats.round_trip_s.observe(time.perf_counter() - begun_s)
+                if not is_first and connection.feature_level >= CONTROL_LEVEL:
+                    self._open_control()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PING_INTERVAL_S):
+                async with asyncio.timeout(SECOND_PING_S if is_first else PING_INTERVAL_S):
                     await self._lost.wait()
+            is_first = False
+
+    def _open_control(self) -> None:
+        if self._control_task is None or self._control_task.done():
+            self._control_task = asyncio.get_running_loop().create_task(self._keep_control())
+
+    def _close_control(self) -> None:
+        if self._control_task is not None:
+            self._control_task.cancel()
+
+    async def _keep_control(self) -> None:
+        """Use a new control connection until it fails.  Only the main connection reports errors."""
+        hello = dataclasses.replace(self._hello(self.member_id), purpose=Purpose.CONTROL)
+        try:
+            self._control = await connect_to_peer(
+                self.url, hello, self._context(), self._frame, lambda _: None, local_host=self._local_host
+            )
+            # Between followers it is idle, and a firewall may drop it silently before an election needs it.
+            while True:
+                await asyncio.sleep(PING_INTERVAL_S)
+                await self._call(self._control, PING, b"", PING_INTERVAL_S)
+        except (RefusedError, KvError, OSError) as error:
+            log.debug("no control connection to peer %x: %r", self.member_id, error)
+        finally:
+            if self._control is not None:
+                self._control.close()
+            self._control = None
 
     def _connection_lost(self, _: PeerConnection) -> None:
         self._lost.set()

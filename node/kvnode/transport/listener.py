@@ -7,7 +7,7 @@ import socket
 import ssl
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from kvnode.apply.levels import FEATURE_LEVEL
@@ -43,6 +43,8 @@ SNAPSHOT_QUEUE_CHUNKS = 16
 #: Give up a snapshot whose next chunk doesn't arrive in this time.  Its sender may have frozen or lost its
 #: network, and the unfinished copy takes disk space.
 SNAPSHOT_CHUNK_TIMEOUT_S = 60.0
+
+_FOR_MESSAGES: Final = (Purpose.RAFT, Purpose.CONTROL)
 
 log = logging.getLogger(__name__)
 
@@ -253,8 +255,8 @@ class PeerListener:
             self._handle_hello(connection, inbound, kind, body)
             return
         self._handler.stats.peer(inbound.hello.from_id).received_bytes += len(body) + FRAME_HEAD_BYTES
-        if kind is FrameType.MESSAGE and inbound.hello.purpose is Purpose.RAFT:
-            self._message(connection, inbound, inbound.hello, body)
+        if kind is FrameType.MESSAGE and inbound.hello.purpose in _FOR_MESSAGES:
+            self._message(connection, inbound.hello, body)
         elif kind is FrameType.REQUEST and inbound.hello.purpose is not Purpose.SNAPSHOT:
             self._request(connection, inbound, body)
         elif inbound.hello.purpose is Purpose.SNAPSHOT:
@@ -361,7 +363,7 @@ class PeerListener:
                 f"caller expects member {hello.to_id:x}, this is {handler.member_id:x}",
             )
 
-    def _message(self, connection: PeerConnection, inbound: _Inbound, hello: Hello, body: bytes) -> None:
+    def _message(self, connection: PeerConnection, hello: Hello, body: bytes) -> None:
         try:
             message = decode_message(body)
         except MessageError as error:
@@ -374,11 +376,16 @@ class PeerListener:
             connection.abort()
             return
         if self._handler.is_removed(hello.from_id):
-            # It may have requested its own removal, and must get the answer to that first.
-            if not inbound.is_busy:
-                connection.close()
+            self._hang_up_on(hello.from_id)
             return
         self._handler.step(message)
+
+    def _hang_up_on(self, member_id: int) -> None:
+        """Close the connections of a removed member.  It learns of its removal when it connects again."""
+        for connection, inbound in list(self._inbound.items()):
+            # It may have requested its own removal, and must get the answer to that first.
+            if inbound.hello is not None and inbound.hello.from_id == member_id and not inbound.is_busy:
+                connection.close()
 
     def _request(self, connection: PeerConnection, inbound: _Inbound, body: bytes) -> None:
         is_unidentified = connection in self._unidentified

@@ -7,12 +7,22 @@ import secrets
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import TlsConfig
 from kvnode.net.tls import ReloadingClientContext, admits_certificates_of, client_context
-from kvnode.raft.messages import InstallSnapshot, Message
+from kvnode.raft.messages import (
+    AppendEntriesResponse,
+    Heartbeat,
+    HeartbeatResponse,
+    InstallSnapshot,
+    Message,
+    ReadIndexRequest,
+    ReadIndexResponse,
+    RequestVote,
+    RequestVoteResponse,
+)
 from kvnode.server.ports import PeerHandler
 from kvnode.server.stats import PeerStats
 from kvnode.status import StatusCode
@@ -38,6 +48,19 @@ REMOVED_ANSWER_TIMEOUT_S = 1.0
 #: A new member may connect to this one before it is known here.  This member remembers the addresses of up to
 #: this many such callers, and connects to up to this many.  Without TLS, anybody can invent them.
 MAX_CALLERS = 32
+
+#: These must not wait behind a leader's entries or a follower's proposals; see ``transport.link``.
+_CONTROL_MESSAGES: Final = frozenset(
+    {
+        AppendEntriesResponse,
+        Heartbeat,
+        HeartbeatResponse,
+        ReadIndexRequest,
+        ReadIndexResponse,
+        RequestVote,
+        RequestVoteResponse,
+    }
+)
 
 log = logging.getLogger(__name__)
 
@@ -130,8 +153,10 @@ class Peers:
         return True
 
     def send(self, messages: Iterable[Message]) -> None:
-        frames: dict[int, list[bytes]] = {}
+        main: dict[int, list[bytes]] = {}
+        control: dict[int, list[bytes]] = {}
         for message in messages:
+            frames = control if type(message) in _CONTROL_MESSAGES else main
             encoded = frame_parts(FrameType.MESSAGE, message_parts(message))
             target = int(message.to_id)
             known = frames.get(target)
@@ -139,11 +164,20 @@ class Peers:
                 frames[target] = encoded
             else:
                 known += encoded
-        for target, parts in frames.items():
-            link = self._links.get(target) or self._link_to_caller(target)
-            if link is None or self._is_too_old(link) or not link.send(b"".join(parts)):
-                self._handler.stats.peer(target).send_failures += 1
-                self._handler.peer_unreachable(target)
+        for target, parts in main.items():
+            self._send(target, b"".join(parts), is_control=False)
+        for target, parts in control.items():
+            self._send(target, b"".join(parts), is_control=True)
+
+    def _send(self, target: int, frames: bytes, *, is_control: bool) -> None:
+        link = self._links.get(target) or self._link_to_caller(target)
+        if (
+            link is None
+            or self._is_too_old(link)
+            or not (link.send_control(frames) if is_control else link.send(frames))
+        ):
+            self._handler.stats.peer(target).send_failures += 1
+            self._handler.peer_unreachable(target)
 
     def _called(self, hello: Hello) -> None:
         link = self._links.get(hello.from_id)

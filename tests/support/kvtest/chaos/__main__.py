@@ -50,6 +50,7 @@ def main() -> int:
     directory = _fresh(options.output / f"seed-{seed}")
     return start_inside(
         [
+            *("-m", "kvtest.chaos"),
             *("--minutes", str(options.minutes), "--members", str(options.members), "--seed", str(seed)),
             *("--faults", options.faults, "--output", str(directory), "--inside"),
             *(("--former", str(options.former.resolve())) if options.former else ()),

@@ -38,13 +38,13 @@ def missing_tools() -> list[str]:
 
 
 def start_inside(arguments: Sequence[str]) -> int:
-    """Run ``python -m kvtest.chaos`` in its own namespaces and return its exit status.
+    """Run Python with these arguments in its own namespaces and return its exit status.
 
     When the first process of the PID namespace ends, all others end too, and their mounts and networks
     vanish.
     """
     isolate = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    process = subprocess.Popen([*isolate, sys.executable, "-m", "kvtest.chaos", *arguments])
+    process = subprocess.Popen([*isolate, sys.executable, *arguments])
     while True:
         try:
             return process.wait()
