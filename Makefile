@@ -161,6 +161,9 @@ bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with 
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
 
+bench-loss: bench-tools ## measure how long writes pause with one member down and 10 % packet loss; FORMER=checkout to measure too; needs root
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/packet_loss.py $(if $(FORMER),--checkout $(FORMER))
+
 bench-growth: bench-tools ## measure both with ever more keys, clients, watchers ...; SWEEPS=keys: only keys, AT=1000000: one row
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
 	  $(if $(SWEEPS),--sweeps $(SWEEPS) --keep --no-profile) $(if $(AT),--at $(AT))
