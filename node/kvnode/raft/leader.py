@@ -315,6 +315,8 @@ def tick(state: RaftState) -> None:
     if state.heartbeat_elapsed_ticks >= state.config.heartbeat_interval_ticks:
         state.heartbeat_elapsed_ticks = 0
         broadcast_heartbeat(state)
+        if state.has_delayed_batch:
+            state.is_batch_due = state.dirty = True
         if state.has_delayed:
             # Flush now, because the shell may set these again before the next ``Ready``.
             state.delays_notices = state.delays_entries = False

@@ -14,10 +14,12 @@ What is delayed:
   entry only to the voters that a quorum needs, and prefers those that answered first the last time.  The
   others get several entries in one message.
 - **Rounds of reads** (``delay_reads``).  Only a quorum has to confirm that this member still leads.
+- **Entries for learners and readers** (``batch_learners``).  No commit needs them.  They get entries once
+  these are committed, which saves the notice, and at most every ``BATCH_S``.  Their watches wait that long.
 
 What is never delayed:
 
-- Messages to a member whose clients wait for a write or a read, or have a watch.
+- Messages to a member whose clients wait for a write or a read, and to a voter whose clients have a watch.
 - A commit or a round that already takes longer than ``QUORUM_WAIT_S``.  One of the members asked may be slow
   or gone, so for the next ``QUORUM_PAUSE_S`` the leader asks all.
 
@@ -53,6 +55,9 @@ QUORUM_WAIT_S: Final = 0.004
 QUORUM_PAUSE_S: Final = 0.2
 #: How often an entry goes to all members at once, to find the fastest.
 QUORUM_CHOICE_S: Final = 0.25
+#: Time between two batches for learners.  So however many puts there are, a reader whose clients only watch
+#: costs the leader 200 messages per second, and as many responses.
+BATCH_S: Final = 0.005
 
 
 class Pacer:
@@ -61,6 +66,7 @@ class Pacer:
     __slots__ = (
         "_all_asked_s",
         "_ask_all_until_s",
+        "_batch_due_s",
         "_commit_index",
         "_committed_s",
         "_followed_count",
@@ -84,6 +90,8 @@ class Pacer:
         self._ask_all_until_s = 0.0
         #: When an entry last went to all members.
         self._all_asked_s = 0.0
+        #: From this time on, the learners may get their next batch.
+        self._batch_due_s = 0.0
 
     # --- when
 
@@ -95,6 +103,11 @@ class Pacer:
         asks_few = now_s >= self._ask_all_until_s
         if asks_few is not state.delays_reads:
             self.delay_reads(on=asks_few)
+        if state.batches_learners or state.tracker.conf_state.learners:
+            self.batch_learners(on=bool(state.tracker.conf_state.learners))
+            if not state.is_batch_due and now_s >= self._batch_due_s:
+                self._batch_due_s = now_s + BATCH_S
+                self.allow_batch()
 
     def _plan_entries(self, now_s: float) -> None:
         """Decide whether to delay the new entries, and the notice once they are committed."""
@@ -123,12 +136,12 @@ class Pacer:
     def is_delaying(self) -> bool:
         """Whether anything is delayed, so that ``send_overdue`` must be called soon."""
         state = self._state
-        return state.has_delayed or (state.reads.is_delayed and state.reads.oldest_round != 0)
+        return state.has_delayed or state.has_delayed_batch or self.delayed_round != 0
 
     def send_overdue(self, now_s: float) -> bool:
         """End delays that have lasted long enough.  Return whether ``RawNode.ready`` has more to send now."""
         state = self._state
-        is_due = False
+        is_due = state.has_delayed_batch and now_s >= self._batch_due_s  # ``begin_turn`` then allows it
         if state.has_delayed:
             is_committed = state.log.commit_index >= state.log.last_index
             if now_s - self._committed_s > (NOTICE_WAIT_S if is_committed else QUORUM_WAIT_S):
@@ -166,6 +179,20 @@ class Pacer:
         state = self._state
         state.delays_reads = on
         if state.reads.is_delayed and not on:
+            state.dirty = True
+
+    def batch_learners(self, *, on: bool) -> None:
+        """Set whether learners get entries in batches, each after ``allow_batch``."""
+        state = self._state
+        if state.has_delayed_batch and not on:
+            state.dirty = True
+        state.batches_learners = on
+
+    def allow_batch(self) -> None:
+        """Let the next committed entries go to the learners, now or as soon as there are any."""
+        state = self._state
+        state.is_batch_due = True
+        if state.has_delayed_batch:
             state.dirty = True
 
     @property

@@ -34,7 +34,7 @@ CATCH_UP_APPENDS: Final = 2
 
 def flush(state: RaftState) -> None:
     """Send each member what it lacks, unless that is delayed."""
-    state.dirty = state.has_delayed = False
+    state.dirty = state.has_delayed = state.has_delayed_batch = False
     reads = state.reads
     if reads.has_unsent() or (reads.is_delayed and not state.delays_reads):
         _send_reads(state)
@@ -42,6 +42,8 @@ def flush(state: RaftState) -> None:
     commit_index = announced_commit(state)
     spare: list[MemberId] | None = None
     for to_id, progress in state.tracker.peers:
+        if state.batches_learners and _is_batched(progress):
+            continue
         if (
             progress.next_index <= last_index
             # Everything was sent, but it is unknown where the logs agree: the last probe may have been lost.
@@ -62,6 +64,30 @@ def flush(state: RaftState) -> None:
                 state.has_delayed = True
             else:
                 send_appends(state, to_id, progress)
+    if state.batches_learners:
+        _send_batches(state, commit_index)  # after the voters' messages, for which writes wait
+
+
+def _is_batched(progress: Progress) -> bool:
+    return progress.is_learner and progress.state is ProgressState.REPLICATE
+
+
+def _send_batches(state: RaftState, commit_index: Index) -> None:
+    """Send learners the committed entries if a batch is due, and at once what their clients wait for."""
+    is_due = state.is_batch_due
+    for to_id, progress in state.tracker.peers:
+        if not _is_batched(progress) or progress.is_paused():
+            continue
+        known_commit = min(progress.sent_commit, progress.next_index - 1)
+        awaited_index = progress.awaited_index
+        if awaited_index >= progress.next_index or known_commit < min(awaited_index, commit_index):
+            send_appends(state, to_id, progress)
+        elif known_commit < commit_index:
+            if is_due:
+                send_appends(state, to_id, progress)
+                state.is_batch_due = False
+            else:
+                state.has_delayed_batch = True
 
 
 def _send_reads(state: RaftState) -> None:

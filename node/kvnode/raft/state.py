@@ -30,6 +30,7 @@ class RaftState:
 
     __slots__ = (
         "awaits_commits",
+        "batches_learners",
         "config",
         "delays_entries",
         "delays_notices",
@@ -40,8 +41,10 @@ class RaftState:
         "events",
         "handover_pause_ticks",
         "has_delayed",
+        "has_delayed_batch",
         "heartbeat_elapsed_ticks",
         "holds_committed",
+        "is_batch_due",
         "is_fit",
         "is_leaving",
         "lead_transferee",
@@ -108,6 +111,12 @@ class RaftState:
         """See ``Pacer.delay_reads``."""
         self.has_delayed = False
         """A notice or entries are delayed for some member."""
+        self.batches_learners = False
+        """See ``Pacer.batch_learners``."""
+        self.is_batch_due = False
+        """The next batch for the learners may leave."""
+        self.has_delayed_batch = False
+        """Some learner lacks committed entries, which wait for the next batch."""
         self.quickest_id = NO_MEMBER
         """The member whose response completed the quorum for the last commit or the last reads."""
         self.term_start_index: Index = 0
@@ -184,6 +193,7 @@ class RaftState:
         self.tracker.reset(self.log.last_index)
         self.dirty = False
         self.delays_notices = self.delays_entries = self.delays_reads = self.has_delayed = False
+        self.batches_learners = self.is_batch_due = self.has_delayed_batch = False
         self.quickest_id = NO_MEMBER
         self.term_start_index = 0
         self.pending_conf_index = 0

@@ -161,6 +161,7 @@ class RaftFuzz:
         if number is not None:
             self.world[number].pacer.delay_entries(on=self.rng.random() < 0.7)
             self.world[number].pacer.delay_reads(on=self.rng.random() < 0.7)
+            self.world[number].pacer.batch_learners(on=self.rng.random() < 0.7)
             self.world[number].await_commits(on=self.rng.random() < 0.3)
 
     def _hold_committed(self) -> None:
@@ -236,6 +237,7 @@ class RaftFuzz:
             member.running.pacer.delay_notices(on=False)
             member.running.pacer.delay_entries(on=False)
             member.running.pacer.delay_reads(on=False)
+            member.running.pacer.batch_learners(on=False)
             member.running.hold_committed(on=False)
         for _ in range(300):
             world.run(1)
