@@ -44,6 +44,7 @@ nav:
       - Write an application: docs/guides/applications.md
       - The console: docs/guides/console.md
       - Run members without Kubernetes: docs/guides/run-members.md
+      - Readers: docs/guides/readers.md
       - On Kubernetes:
           - Install and upgrade: docs/guides/install-and-upgrade.md
           - kubectl kv: docs/guides/kubectl-kv.md
