@@ -30,3 +30,9 @@ def test_members_that_differ_from_a_majority_of_voters_are_suspects(
     found: dict[int, HashAnswer], expected: list[int]
 ) -> None:
     assert suspects(found, 1, voters=(1, 2, 3)) == expected
+
+
+def test_a_reader_that_differs_never_stops_the_cluster() -> None:
+    assert suspects(answers(m1=(7, 5), m4=(8, 5)), 1, voters=(1, 2, 3), readers=(4,)) == []
+    assert suspects(answers(m1=(7, 5), m2=(7, 5), m4=(8, 5)), 1, voters=(1, 2, 3), readers=(4,)) == [4]
+    assert suspects(answers(m1=(7, 5), m2=(9, 5), m4=(8, 5)), 1, voters=(1, 2, 3), readers=(4,)) == [0]
