@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kubelab import layout
@@ -56,8 +57,8 @@ def build_image(
     _build(context, tag, *options)
     archive = layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
     _archive(tag, archive)
-    for node in layout.node_names():
-        load(node, archive)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: load(node, archive), layout.node_names()))
     say(f"loaded {tag}, {archive.stat().st_size / 1e6:.0f} MB")
 
 
@@ -102,5 +103,12 @@ def _registry_access() -> list[str]:
 
 
 def _archive(tag: str, archive: Path) -> None:
+    """Write the image to a file, unless the file has this image already."""
+    image_id = run("buildah", "inspect", "--type", "image", "--format", "{{.FromImageID}}", tag)
+    mark = archive.with_suffix(".id")
+    if archive.exists() and mark.exists() and mark.read_text() == image_id:
+        return
+    mark.unlink(missing_ok=True)
     archive.unlink(missing_ok=True)
     run("buildah", "push", "-q", tag, f"docker-archive:{archive}:{tag}")
+    mark.write_text(image_id)
