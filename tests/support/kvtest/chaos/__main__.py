@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kvtest.chaos import linear, report
 from kvtest.chaos.clock import Clock
-from kvtest.chaos.nemesis import FAULTS
+from kvtest.chaos.nemesis import FAULTS, READER_FAULTS
 from kvtest.chaos.network import missing_tools, start_inside
 from kvtest.chaos.run import Settings, run
 
@@ -18,7 +18,8 @@ from kvtest.chaos.run import Settings, run
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0, help="duration of the faults (MINUTES=)")
-    parser.add_argument("--members", type=int, choices=(3, 5), default=3, help="number of members (MEMBERS=)")
+    parser.add_argument("--members", type=int, choices=(3, 5), default=3, help="number of voters (MEMBERS=)")
+    parser.add_argument("--readers", type=int, default=0, help="number of readers (READERS=)")
     parser.add_argument("--seed", type=int, default=None, help="seed of the faults and the load (SEED=)")
     parser.add_argument(
         "--faults", default="", help=f"kinds of faults, separated by commas: {', '.join(FAULTS)}"
@@ -34,6 +35,12 @@ def main() -> int:
     unknown = [kind for kind in options.faults.split(",") if kind and kind not in FAULTS]
     if unknown:
         parser.error(f"no such fault: {', '.join(unknown)}")
+    if options.readers < 0:
+        parser.error("--readers must be 0 or more")
+    if options.readers and options.former:
+        parser.error("--readers and --former exclude each other: readers need all members upgraded")
+    if not options.readers and (needing := READER_FAULTS.keys() & options.faults.split(",")):
+        parser.error(f"these faults need --readers: {', '.join(sorted(needing))}")
     if options.inside:
         return _run_inside(options)
     missing = missing_tools()
@@ -52,7 +59,8 @@ def main() -> int:
         [
             *("-m", "kvtest.chaos"),
             *("--minutes", str(options.minutes), "--members", str(options.members), "--seed", str(seed)),
-            *("--faults", options.faults, "--output", str(directory), "--inside"),
+            *("--readers", str(options.readers), "--faults", options.faults),
+            *("--output", str(directory), "--inside"),
             *(("--former", str(options.former.resolve())) if options.former else ()),
         ]
     )
@@ -78,14 +86,13 @@ def _run_inside(options: argparse.Namespace) -> int:
     settings = Settings(
         minutes=options.minutes,
         members=options.members,
+        readers=options.readers,
         seed=options.seed,
         directory=directory,
         kinds=kinds,
         former=options.former,
     )
-    print(
-        f"chaos: {settings.members} members, {settings.minutes:g} minutes, seed {settings.seed}; {directory}"
-    )
+    print(f"chaos: {settings.title}; {directory}")
     try:
         outcome = asyncio.run(run(settings))
     except KeyboardInterrupt:

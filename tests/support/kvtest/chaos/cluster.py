@@ -16,8 +16,10 @@ from kvtest.chaos.clock import Clock
 from kvtest.chaos.network import Network
 from kvtest.processes import MemberProcess
 
-__all__ = ["Cluster", "Host"]
+__all__ = ["EXIT_TIMEOUT_S", "Cluster", "Host"]
 
+#: Time for a member to start, learn that it must exit, and do so. A busy machine needs most of it.
+EXIT_TIMEOUT_S = 90.0
 _SETTLE_S = 90.0
 _POLL_S = 0.05
 _FILLER = "filler"
@@ -114,7 +116,7 @@ class Cluster:
 
     Attributes:
         hosts: The members' hosts by name, whether or not the members run.
-        founders: Names of the first members, whose addresses the clients know.
+        endpoints: The addresses that the clients know: those of the first voters and of the readers.
     """
 
     def __init__(
@@ -126,6 +128,7 @@ class Cluster:
         disk_mib: int,
         clock: Clock | None,
         former: Path | None = None,
+        readers: int = 0,
     ) -> None:
         self.network = Network()
         self.chance = random.Random(seed)
@@ -137,11 +140,12 @@ class Cluster:
         self.hosts: dict[str, Host] = {}
         for _ in range(size):
             self._make()
-        self.founders = list(self.hosts)
         everyone = ",".join(f"{host.name}={host.member.peer_url}" for host in self.hosts.values())
         for host in self.hosts.values():
             host.member.flags["initial-cluster"] = everyone
             host.former = former
+        for _ in range(readers):
+            self._make().member.is_reader = True
         self.endpoints = [host.member.client_url for host in self.hosts.values()]
         self.client = Client(self.endpoints, timeout_s=10.0)
 
@@ -151,11 +155,23 @@ class Cluster:
         self.hosts[host.name] = host
         return host
 
+    @property
+    def voters(self) -> list[Host]:
+        return [host for host in self.hosts.values() if not host.member.is_reader]
+
+    @property
+    def readers(self) -> list[Host]:
+        return [host for host in self.hosts.values() if host.member.is_reader]
+
     async def start(self) -> None:
-        """Start all stopped members and wait until every member serves."""
-        for host in self.hosts.values():
-            if not host.member.is_running:
-                host.start(self.chance)
+        """Start the voters, add the readers, and wait until every member serves."""
+        for host in self.voters:
+            host.start(self.chance)
+        for host in self.voters:
+            await asyncio.to_thread(host.member.wait_serving, _SETTLE_S)
+        # Nothing is written yet, so the first reader needn't wait for --feature-level-delay.
+        for host in self.readers:
+            await self.join(host)
         await self.until_healthy()
 
     async def until_healthy(self) -> None:
@@ -234,7 +250,7 @@ class Cluster:
         leaving = await self.member_id(host)
         await self.insist(lambda: self.client.cluster.remove_member(leaving), done=_GONE)
         try:
-            status: int | None = await asyncio.to_thread(host.member.wait_exit, 30.0)
+            status: int | None = await asyncio.to_thread(host.member.wait_exit, EXIT_TIMEOUT_S)
         except TimeoutError:
             status = None
         host.member.kill()
@@ -243,13 +259,19 @@ class Cluster:
         return status
 
     async def join(self, host: Host) -> None:
+        """Add a member to the cluster and start it. Unless it is a reader, promote it."""
         url = host.member.peer_url
-        await self.insist(lambda: self.client.cluster.add_member([url], is_learner=True), done=_ADDED)
+        if host.member.is_reader:
+            await self.insist(lambda: self.client.cluster.add_reader([url]), done=_ADDED)
+        else:
+            await self.insist(lambda: self.client.cluster.add_member([url], is_learner=True), done=_ADDED)
         host.member.flags["initial-cluster-state"] = "existing"
         host.member.flags["initial-cluster"] = ",".join(
-            f"{each.name}={each.member.peer_url}" for each in self.hosts.values()
+            f"{each.name}={each.member.peer_url}" for each in dict.fromkeys([*self.voters, host])
         )
         host.start(self.chance)
+        if host.member.is_reader:
+            return
         joined = await self.member_id(host)
         await self.insist(lambda: self.client.cluster.promote_member(joined), done=_PROMOTED)
 

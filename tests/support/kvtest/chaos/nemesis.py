@@ -17,11 +17,11 @@ from kvclient import KvClientError
 from kvclient.keys import everything
 from kvclient.snapshot_file import save_snapshot
 from kvnode.server import polling
-from kvtest.chaos.cluster import Cluster, Host
+from kvtest.chaos.cluster import EXIT_TIMEOUT_S, Cluster, Host
 from kvtest.chaos.history import Fault, History, now_ns
 from kvtest.processes import wait_until
 
-__all__ = ["FAULTS", "UPKEEP", "Nemesis"]
+__all__ = ["FAULTS", "READER_FAULTS", "UPKEEP", "Nemesis"]
 
 DAMAGED: Final = 13
 LOST: Final = 10
@@ -29,7 +29,8 @@ REMOVED: Final = 12
 #: A quorum must take a write within this time, whatever the other members do.
 _WRITE_TIMEOUT_S: Final = 25.0
 #: Timeout for each of two waits: for the members to compact their logs, and for a snapshot to start.
-_SNAPSHOT_TIMEOUT_S: Final = 120.0
+#: The first takes up to 4,000 writes, and a busy machine makes only a few dozen in a second.
+_SNAPSHOT_TIMEOUT_S: Final = 600.0
 
 
 class Nemesis:
@@ -83,6 +84,8 @@ class Nemesis:
     def _is_possible(self, kind: str) -> bool:
         if kind.startswith("clock"):
             return self._cluster.has_clock
+        if kind in READER_FAULTS:
+            return bool(self._cluster.readers)
         if kind == "upgrade":
             return any(host.former for host in self._all())
         return self._cluster.network.delay != "" if kind == "slow link" else True
@@ -132,12 +135,21 @@ class Nemesis:
         return list(self._cluster.hosts.values())
 
     def _some(self, count: int) -> list[Host]:
-        return self._chance.sample(self._all(), count)
+        """``count`` voters, and some of the readers."""
+        return self._with_readers(self._chance.sample(self._cluster.voters, count))
+
+    def _with_readers(self, voters: list[Host]) -> list[Host]:
+        """Add each reader in half of the cases. One that reaches only a former leader must serve no read."""
+        return [*voters, *(host for host in self._cluster.readers if self._chance.random() < 0.5)]
 
     def _minority(self) -> int:
-        return (len(self._cluster.hosts) - 1) // 2
+        return (len(self._cluster.voters) - 1) // 2
+
+    def _takes_quorum(self, victims: list[Host]) -> bool:
+        return sum(not host.member.is_reader for host in victims) > self._minority()
 
     async def _follower(self) -> Host:
+        """Any member but the leader. It may be a reader."""
         leader = await self._cluster.leader()
         return self._chance.choice([host for host in self._all() if host is not leader])
 
@@ -149,7 +161,7 @@ class Nemesis:
 
     async def _kill(self, victims: list[Host]) -> None:
         names = ", ".join(host.name for host in victims)
-        self._now(names, takes_quorum=len(victims) > self._minority())
+        self._now(names, takes_quorum=self._takes_quorum(victims))
         for host in victims:
             host.member.kill()
         await self._hold(0.0, 4.0)
@@ -180,7 +192,7 @@ class Nemesis:
 
     async def _pause(self, victims: list[Host]) -> None:
         names = ", ".join(host.name for host in victims)
-        self._now(names, takes_quorum=len(victims) > self._minority())
+        self._now(names, takes_quorum=self._takes_quorum(victims))
         for host in victims:
             host.member.pause()
         await self._hold()
@@ -220,7 +232,7 @@ class Nemesis:
         network.heal()
 
     async def cut_leader_from_members(self) -> None:
-        await self._cut([await self._cluster.leader()])
+        await self._cut(self._with_readers([await self._cluster.leader()]))
 
     async def cut_leader_from_all(self) -> None:
         await self._cut([await self._cluster.leader()], from_clients=True)
@@ -244,8 +256,8 @@ class Nemesis:
         self._cluster.network.heal()
 
     async def bridge(self) -> None:
-        """Let all members reach one member, but not each other."""
-        middle = self._chance.choice(self._all())
+        """Let all members reach one voter, but not each other."""
+        middle = self._chance.choice(self._cluster.voters)
         self._now(f"all but {middle.name} from each other")
         for host in self._all():
             if host is not middle:
@@ -348,7 +360,7 @@ class Nemesis:
         host.member.kill()
         host.member.wipe()
         host.start(self._cluster.chance)
-        if not await self._ends(host, 20.0) or host.member.returncode != LOST:
+        if not await self._ends(host, EXIT_TIMEOUT_S) or host.member.returncode != LOST:
             self.problems.append(
                 f"{host.name} did not exit with {LOST} on an empty disk: {host.member.returncode}"
             )
@@ -425,18 +437,20 @@ class Nemesis:
 
     async def leave_and_come_back(self) -> None:
         """Remove the leader while it leads, and add it again as a new member."""
-        leader = await self._cluster.leader()
-        self._now(leader.name)
-        leader_id = await self._cluster.member_id(leader)
+        await self._remove_and_add(await self._cluster.leader())
+
+    async def _remove_and_add(self, host: Host) -> None:
+        self._now(host.name)
+        member_id = await self._cluster.member_id(host)
         await self._cluster.insist(
-            lambda: self._cluster.client.cluster.remove_member(leader_id), done="member not found"
+            lambda: self._cluster.client.cluster.remove_member(member_id), done="member not found"
         )
-        if not await self._ends(leader, 30.0) or leader.member.returncode != REMOVED:
-            self.problems.append(f"{leader.name} did not exit with {REMOVED}: {leader.member.returncode}")
-            leader.member.kill()
+        if not await self._ends(host, EXIT_TIMEOUT_S) or host.member.returncode != REMOVED:
+            self.problems.append(f"{host.name} did not exit with {REMOVED}: {host.member.returncode}")
+            host.member.kill()
         await self._healing()
-        leader.member.wipe()
-        await self._cluster.join(leader)
+        host.member.wipe()
+        await self._cluster.join(host)
 
     async def _leave(self, host: Host) -> None:
         status = await self._cluster.shrink(host)
@@ -470,6 +484,20 @@ class Nemesis:
         await self._healing()
         host.start(self._cluster.chance)
 
+    # Readers. Writes must go on without any of them.
+
+    async def kill_readers(self) -> None:
+        await self._kill(self._cluster.readers)
+
+    async def pause_readers(self) -> None:
+        await self._pause(self._cluster.readers)
+
+    async def cut_readers(self) -> None:
+        await self._cut(self._cluster.readers)
+
+    async def remove_and_add_reader(self) -> None:
+        await self._remove_and_add(self._chance.choice(self._cluster.readers))
+
     # Maintenance.
 
     def _any_member(self, work: Fault) -> str:
@@ -499,7 +527,7 @@ class Nemesis:
             await self.save_snapshot(endpoint)
 
     async def _move_leader(self, work: Fault) -> None:
-        target = self._upkeep_chance.choice(self._all())
+        target = self._upkeep_chance.choice(self._cluster.voters)
         work.detail = f"to {target.name}"
         await self._cluster.client.maintenance.move_leader(await self._cluster.member_id(target))
 
@@ -510,6 +538,13 @@ class Nemesis:
         self.snapshot = path
         return path
 
+
+READER_FAULTS: Final[Mapping[str, Callable[[Nemesis], Awaitable[None]]]] = {
+    "kill readers": Nemesis.kill_readers,
+    "pause readers": Nemesis.pause_readers,
+    "cut readers off members": Nemesis.cut_readers,
+    "remove and add reader": Nemesis.remove_and_add_reader,
+}
 
 FAULTS: Final[Mapping[str, Callable[[Nemesis], Awaitable[None]]]] = {
     "kill leader": Nemesis.kill_leader,
@@ -543,6 +578,7 @@ FAULTS: Final[Mapping[str, Callable[[Nemesis], Awaitable[None]]]] = {
     "remove and add leader": Nemesis.leave_and_come_back,
     "compact without one": Nemesis.compact_without_one,
     "upgrade": Nemesis.upgrade,
+    **READER_FAULTS,
 }
 
 UPKEEP: Final[Mapping[str, Callable[[Nemesis, Fault], Awaitable[None]]]] = {

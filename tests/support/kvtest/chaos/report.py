@@ -61,7 +61,7 @@ def table(outcome: Outcome) -> str:
     history = outcome.history
     settings = outcome.settings
     lines = [
-        f"{settings.members} members, {settings.minutes:g} minutes, seed {settings.seed}.",
+        f"{settings.title}.",
         f"Delays: {outcome.delay or 'none: this kernel supports no way to add them'}.",
         f"Wall clocks: {'set by a preloaded library' if outcome.has_clock else 'unchanged: no C compiler'}.",
         "",

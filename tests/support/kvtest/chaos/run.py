@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import json
 import time
 from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -35,6 +36,8 @@ class Settings:
     members: int
     seed: int
     directory: Path
+    readers: int = 0
+    """Readers, in addition to the ``members``, which vote."""
     disk_mib: int = 1280
     """The state reaches 350 MiB, and a member that receives a snapshot needs room for two."""
     pause_s: float = 0.08
@@ -42,6 +45,11 @@ class Settings:
     kinds: tuple[str, ...] = tuple(FAULTS)
     former: Path | None = None
     """Checkout of an earlier version, from which the members are upgraded."""
+
+    @property
+    def title(self) -> str:
+        readers = f" and {self.readers} reader{'s' * (self.readers > 1)}" if self.readers else ""
+        return f"{self.members} members{readers}, {self.minutes:g} minutes, seed {self.seed}"
 
 
 @dataclass(slots=True)
@@ -80,6 +88,7 @@ async def run(settings: Settings) -> Outcome:
         disk_mib=settings.disk_mib,
         clock=clock,
         former=settings.former,
+        readers=settings.readers,
     )
     outcome.delay, outcome.has_clock = cluster.network.delay, clock is not None
     load = Load(history, cluster.endpoints, settings.seed, pause_s=settings.pause_s)
@@ -140,13 +149,16 @@ async def _at_peace(cluster: Cluster, load: Load, nemesis: Nemesis, outcome: Out
     except TimeoutError as error:
         outcome.add("leases end", [str(error)])
     outcome.counts["last lease gone after, s"] = int(time.monotonic() - begun_s)
+    # The history must reach the snapshot's revision, so the snapshot comes first.
+    snapshot = nemesis.snapshot or await nemesis.save_snapshot(cluster.endpoints[0])
     revision = (await cluster.client.range(everything(), count_only=True, limit=1)).header.revision
     outcome.add("watches catch up", await load.finish_watches(revision))
     judge_history(outcome)
     reference = checks.Reference(history.watches)
     await judge_members(cluster.client, [host.member for host in cluster.hosts.values()], revision, outcome)
     outcome.add("no alarm is left", await _alarms(cluster.client))
-    snapshot = nemesis.snapshot or await nemesis.save_snapshot(cluster.endpoints[0])
+    for host in cluster.readers:
+        outcome.add("readers are ready again", await _ready(host.member))
     outcome.add("a snapshot restores", await _restore(snapshot, outcome.settings.directory, reference))
     outcome.counts["revisions"] = revision
 
@@ -220,6 +232,14 @@ async def _holds(member: MemberProcess, revision: int, expected: dict[str, str])
     return [f"{member.name} has {key}={found.get(key)!r}, expected {expected.get(key)!r}" for key in wrong]
 
 
+async def _ready(member: MemberProcess) -> list[str]:
+    try:
+        await asyncio.to_thread(member.wait_ready, _SETTLE_S)
+    except (TimeoutError, RuntimeError) as error:
+        return [str(error)]
+    return []
+
+
 async def _alarms(client: Client) -> list[str]:
     """The alarms that remain after some time."""
 
@@ -269,7 +289,12 @@ async def _collect(watcher: Watcher, last: int, received: dict[int, list[Change]
 
 
 async def _restore(snapshot: Path, directory: Path, reference: checks.Reference) -> list[str]:
-    """Restore a snapshot and compare the new member's content with the history at that revision."""
+    """Restore a snapshot and compare the new member's content with the history at the file's revision."""
+    status = await asyncio.to_thread(run_kvctl, [], "snapshot", "status", str(snapshot), "-w", "json")
+    if status.code != 0:
+        return [f"the snapshot can't be read: {status.error_text}"]
+    # Not the new member's current revision: leases expire there, which the history doesn't know.
+    revision = json.loads(status.text)["revision"]
     member = MemberProcess("restored", directory)
     done = await asyncio.to_thread(
         run_kvctl,
@@ -284,23 +309,7 @@ async def _restore(snapshot: Path, directory: Path, reference: checks.Reference)
     member.start()
     try:
         await asyncio.to_thread(member.wait_serving)
-        async with Client(member.client_url) as client:
-            revision = (await client.range(everything(), count_only=True, limit=1)).header.revision
-            # Leave out keys with leases: these expire on the restored member, but not in the history.
-            expected = {
-                key: value
-                for key, value in reference.state(revision).items()
-                if not key.startswith((LEASE_PREFIX, "lock/"))
-            }
-            found: dict[str, str] = {}
-            async for page in client.pages(everything(), revision=revision):
-                found |= {pair.key.decode(): recorded(pair.value) for pair in page.kvs}
-        found = {key: value for key, value in found.items() if not key.startswith((LEASE_PREFIX, "lock/"))}
-        return (
-            []
-            if found == expected
-            else [f"the store restored at revision {revision} differs from the history"]
-        )
+        return await _holds(member, revision, reference.state(revision))
     except (TimeoutError, RuntimeError, KvClientError) as error:
         return [f"the snapshot could not be used: {error}"]
     finally:
