@@ -38,6 +38,7 @@ spec:
         - {name: Available, type: string, jsonPath: '.status.conditions[?(@.type=="Available")].status'}
         - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
         - {name: Progressing, type: string, jsonPath: '.status.conditions[?(@.type=="Progressing")].reason'}
+        - {name: Readers, type: string, jsonPath: .status.readers.summary}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema: &schema
         openAPIV3Schema:
@@ -114,6 +115,15 @@ spec:
                   x-kubernetes-validations:
                     - rule: self in [1, 3, 5, 7]
                       message: replicas must be 1, 3, 5 or 7
+                readers:
+                  type: integer
+                  format: int32
+                  minimum: 0
+                  maximum: 16
+                  description: >-
+                    Number of further members that never vote. They stand behind the client Service, serve reads and
+                    watches themselves, and pass writes on. The default is 0. After the first reader, the cluster can't
+                    go back to version 0.1.0.
                 version:
                   type: string
                   maxLength: 200
@@ -1749,6 +1759,26 @@ spec:
                   type: integer
                   format: int32
                   description: Number of members that are still copying the data. They can't vote yet.
+                readers:
+                  type: object
+                  description: The members that never vote. The other counts and the list of members leave them out.
+                  properties:
+                    replicas: {type: integer, format: int32, description: Number of pods.}
+                    readyReplicas: {type: integer, format: int32, description: Number of readers that serve clients.}
+                    summary: {type: string, description: "Readers that serve, and spec.readers, such as 3/4."}
+                    members:
+                      type: array
+                      description: All readers.
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name]
+                        properties:
+                          name: {type: string, description: Name of the reader's pod.}
+                          id: {type: string, description: "The member's ID, in hexadecimal. Each new pod gets a new one."}
+                          ready: {type: boolean, description: Whether the reader has caught up and serves clients.}
+                          message: {type: string, description: Why it doesn't serve.}
                 selector: {type: string, description: Label selector of the pods.}
                 clusterID:
                   type: string
