@@ -1,0 +1,77 @@
+"""Readers: members that never vote. Their names, labels and condition.
+
+Readers share the headless Service with the voters, so the members' certificates are valid for them too. But
+they lack a label of `names.selector_labels`. Existing voters have that selector in their StatefulSet and in
+their anti-affinity, and neither can be changed without a restart.
+"""
+
+from enum import StrEnum
+from typing import Final
+
+from kvoperator.model import names
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = [
+    "ANNOTATION_REFUSAL",
+    "MAX_READERS",
+    "ReadersCondition",
+    "ReadersReason",
+    "everyone_labels",
+    "read_readers",
+    "reader_host",
+    "reader_labels",
+    "reader_name",
+    "reader_selector",
+    "workload_name",
+]
+
+MAX_READERS: Final = 16
+ANNOTATION_REFUSAL: Final = f"{names.GROUP}/refusal"
+"""On a reader's pod: why the members refuse to add it."""
+
+
+class ReadersCondition(StrEnum):
+    READY = "ReadersReady"
+
+
+class ReadersReason(StrEnum):
+    SERVING = "ReadersServing"
+    CHANGING = "ReadersChanging"
+    WAITING = "ReadersWaiting"
+    UNHEALTHY = "ReadersUnhealthy"
+    REFUSED = "ReadersRefused"
+    UNSUPPORTED = "ReadersUnsupported"
+    WRONG_CERTIFICATE = "ReadersNotInCertificate"
+    NAME_TAKEN = "ReadersNameTaken"
+
+
+def read_readers(spec: Reader) -> int:
+    count = spec.integer("readers", 0)
+    if not 0 <= count <= MAX_READERS:
+        raise SpecError(spec.path("readers"), count, f"between 0 and {MAX_READERS}")
+    return count
+
+
+def workload_name(cluster: str) -> str:
+    return f"{cluster}-reader"
+
+
+def reader_name(cluster: str, ordinal: int) -> str:
+    return names.pod_name(workload_name(cluster), ordinal)
+
+
+def reader_host(cluster: str, namespace: str, ordinal: int) -> str:
+    return f"{reader_name(cluster, ordinal)}.{names.headless_name(cluster)}.{namespace}.svc"
+
+
+def reader_selector(cluster: str) -> dict[str, str]:
+    return {"app.kubernetes.io/name": names.READER_APP, names.LABEL_CLUSTER: cluster}
+
+
+def reader_labels(cluster: str) -> dict[str, str]:
+    return {**names.common_labels(cluster, "member"), **reader_selector(cluster), names.LABEL_ROLE: "reader"}
+
+
+def everyone_labels(cluster: str) -> dict[str, str]:
+    """Labels that select all members' pods, with or without a vote."""
+    return {"app.kubernetes.io/component": "member", names.LABEL_CLUSTER: cluster}
