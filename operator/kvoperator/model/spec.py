@@ -19,6 +19,7 @@ from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
 from kvoperator.model.pod_extras import PodExtras, read_pod_extras
 from kvoperator.model.quantity import duration_text, parse_quantity
+from kvoperator.model.readers import read_readers
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.service import ServiceSpec, read_service
 from kvoperator.model.tls import TlsSpec, read_tls
@@ -124,6 +125,7 @@ class PodAdditions:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSpec:
     replicas: int = 3
+    readers: int = 0
     image: ImageSpec = field(default_factory=ImageSpec)
     storage_size: str = DEFAULT_SIZE
     storage_class: str | None = None
@@ -185,6 +187,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         raise SpecError("spec.replicas", replicas, "1, 3, 5 or 7")
     return ClusterSpec(
         replicas=replicas,
+        readers=read_readers(reader),
         image=_image(reader),
         storage_size=_size(storage),
         storage_class=storage.text("storageClassName"),
