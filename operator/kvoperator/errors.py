@@ -9,6 +9,7 @@ OperatorError
   MemberError             a call to the members failed
     MemberNotReadyError   a learner has not caught up yet; ask again
     MemberRefusedError    the members refuse the change
+      MemberTooOldError   their version lacks the call
   LeadershipLostError     this process may no longer act
 """
 
@@ -22,6 +23,7 @@ __all__ = [
     "MemberError",
     "MemberNotReadyError",
     "MemberRefusedError",
+    "MemberTooOldError",
     "OperatorError",
 ]
 
@@ -64,6 +66,10 @@ class MemberNotReadyError(MemberError):
 
 class MemberRefusedError(MemberError):
     """The members refuse the change, for example because it would endanger the quorum."""
+
+
+class MemberTooOldError(MemberRefusedError):
+    """The members' version doesn't have this call."""
 
 
 class LeadershipLostError(OperatorError):

@@ -32,7 +32,7 @@ from kvnode.status import StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
 from kvoperator.clients.following import FollowingApi, following_of
-from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
+from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError, MemberTooOldError
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 
 __all__ = ["MemberApi", "MemberClient", "MemberReport", "client_context"]
@@ -102,16 +102,19 @@ def _is_access_refused(error: KvClientError) -> bool:
 
 
 def _membership(answer: rpc_pb2.MemberListResponse) -> Membership:
-    members = tuple(
-        MemberView(
+    members: list[MemberView] = []
+    readers: list[MemberView] = []
+    for member in answer.members:
+        view = MemberView(
             id=MemberId(member.ID),
             name=member.name,
             peer_urls=tuple(member.peerURLs),
             is_learner=member.isLearner,
         )
-        for member in answer.members
+        (readers if member.isReader else members).append(view)
+    return Membership(
+        cluster_id=ClusterId(answer.header.cluster_id), members=tuple(members), readers=tuple(readers)
     )
-    return Membership(cluster_id=ClusterId(answer.header.cluster_id), members=members)
 
 
 class MemberApi(Protocol):
@@ -133,6 +136,10 @@ class MemberApi(Protocol):
 
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
         """Raises MemberError."""
+        ...
+
+    async def add_reader(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
+        """Raises MemberTooOldError if the members have no readers, and other MemberErrors."""
         ...
 
     async def promote(self, endpoints: Sequence[str], member_id: MemberId) -> None:
@@ -298,6 +305,10 @@ class MemberClient:
         )
         return MemberId(answer.member.ID)
 
+    async def add_reader(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
+        answer = await self._change(endpoints, lambda client: client.cluster.add_reader([peer_url]))
+        return MemberId(answer.member.ID)
+
     async def promote(self, endpoints: Sequence[str], member_id: MemberId) -> None:
         await self._change(endpoints, lambda client: client.cluster.promote_member(member_id))
 
@@ -324,6 +335,8 @@ class MemberClient:
             except ConnectionFailedError as error:
                 raise MemberError(str(error)) from error
             except KvClientError as error:
+                if error.code == StatusCode.UNIMPLEMENTED:
+                    raise MemberTooOldError(str(error)) from error
                 refused = isinstance(error, UnhealthyClusterError) or error.code in (
                     StatusCode.FAILED_PRECONDITION,
                     StatusCode.INVALID_ARGUMENT,

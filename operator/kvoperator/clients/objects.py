@@ -16,6 +16,7 @@ from kvoperator.model.observed import (
     ObservedWorkload,
 )
 from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.readers import everyone_labels
 from kvoperator.model.status import from_timestamp, parse_id
 
 __all__ = [
@@ -99,7 +100,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         ),
         failed_restore=_failed_restore(pod),
         role=labels.get(names.LABEL_ROLE),
-        is_selected=names.selector_labels(cluster).items() <= labels.items(),
+        is_selected=(names.selector_labels(cluster) | everyone_labels(cluster)).items() <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),
         created_s=created_s,
         started_s=from_timestamp((state.get("running") or {}).get("startedAt")),

@@ -43,7 +43,7 @@ from kvoperator.model.actions import (
 )
 from kvoperator.model.names import client_url, pod_name
 
-__all__ = ["Target", "act", "act_on_cluster"]
+__all__ = ["Target", "act", "act_on_cluster", "healthy_endpoints"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,18 +59,23 @@ class Target:
 
 async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     """`act` on the cluster for which the action was planned."""
-    observed, view = context.observed, context.view
+    observed = context.observed
     # All other actions must work without the members' Secrets too.
     needs_members = isinstance(action, MembershipChange)
     members = await tools.connect(observed.namespace, context.spec) if needs_members else None
-    # Healthy voters know the leader and are up to date.
-    endpoints = tuple(
+    endpoints = healthy_endpoints(context)
+    target = Target(name=observed.name, namespace=observed.namespace, uid=observed.uid, endpoints=endpoints)
+    return await act(action, target, tools.cache, members)
+
+
+def healthy_endpoints(context: Context) -> tuple[str, ...]:
+    """Client URLs of the healthy voters, which know the leader and are up to date."""
+    observed, view = context.observed, context.view
+    return tuple(
         client_url(observed.name, observed.namespace, ordinal, has_tls=context.spec.has_tls)
         for ordinal, member in view.by_ordinal.items()
         if not member.is_learner and member.id in view.healthy_ids
     )
-    target = Target(name=observed.name, namespace=observed.namespace, uid=observed.uid, endpoints=endpoints)
-    return await act(action, target, tools.cache, members)
 
 
 async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi | None) -> Sequence[Event]:

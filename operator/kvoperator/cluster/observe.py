@@ -25,6 +25,7 @@ from kvoperator.clients.kube import (
 )
 from kvoperator.clients.member import MemberReport
 from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workload_from
+from kvoperator.cluster.observe_readers import observe_readers
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.cluster.surroundings import limited_resources, own_account_name
@@ -33,6 +34,7 @@ from kvoperator.model import names
 from kvoperator.model.age import has_new_defaults
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed, SnapshotSource
+from kvoperator.model.readers import reader_labels
 from kvoperator.model.spec import ClusterSpec, TlsSpec
 from kvoperator.model.status import Images, parse_previous_status
 
@@ -131,11 +133,14 @@ async def observe(
 ) -> Observed:
     """What Kubernetes and the members know about the cluster."""
     observed = await observe_objects(kube, cluster, default_images, now_s)
+    observed = replace(observed, readers=await observe_readers(kube, cluster, spec.readers, now_s))
     spec = replace(spec, has_new_defaults=observed.has_new_defaults)
     observed = replace(observed, tls=await observe_tls(kube, spec, observed))
     spec = replace(spec, transport=next_transport(spec, observed, now_s))
     report, problem = await _ask_members(connect, spec, observed)
     pods = [*observed.pod_labels, *member_labels(observed.name, spec.replicas, spec.pod.labels)]
+    if spec.readers:
+        pods.append({**spec.pod.labels, **reader_labels(observed.name)})
     return replace(
         observed,
         membership=report.membership,

@@ -8,6 +8,7 @@ from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import FollowReason
+from kvoperator.model.readers import ReadersReason
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["write_status"]
@@ -30,6 +31,8 @@ _NORMAL_REASONS: Final = (
     FollowReason.FILLING,
     FollowReason.SWITCHING,
     FollowReason.PROMOTED,
+    ReadersReason.CHANGING,
+    ReadersReason.WAITING,
 )
 """These belong to changes that the user has asked for, so they cause no warning."""
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvoperator.model.spec import ImageSpec
 
-__all__ = ["node_image", "version_of", "with_image"]
+__all__ = ["is_first_version", "node_image", "version_of", "with_image"]
 
 
 def node_image(image: ImageSpec, default: str) -> str:
@@ -26,6 +26,10 @@ def version_of(image: str) -> str:
     """The image's tag, or its digest if it has no tag."""
     _, tag, digest = _parts(image)
     return tag or digest
+
+
+def is_first_version(image: str) -> bool:
+    return version_of(image).removeprefix("v").startswith("0.1.")
 
 
 def with_image(spec: ImageSpec, image: str) -> ImageSpec:

@@ -8,11 +8,12 @@ from collections.abc import Sequence
 from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
 from kvoperator.model import names
 from kvoperator.model.network import ANNOTATION_RESPECT_POLICIES, AllowList
+from kvoperator.model.readers import everyone_labels
 
 __all__ = ["allow_list_policy", "marked", "network_policy"]
 
 
-def network_policy(cluster: str, namespace: str, uid: str) -> Manifest:
+def network_policy(cluster: str, namespace: str, uid: str, *, has_readers: bool = False) -> Manifest:
     """Restrict the peer port only, because service meshes need other ports.
 
     Policies add up, so this one opens all other ports even if another policy denies them.
@@ -25,11 +26,17 @@ def network_policy(cluster: str, namespace: str, uid: str) -> Manifest:
         {"port": names.PEER_PORT + 1, "endPort": 65535, "protocol": "TCP"},
         {"port": 1, "endPort": 65535, "protocol": "UDP"},
     ]
-    return _policy(cluster, namespace, uid, [{"ports": others}])
+    return _policy(cluster, namespace, uid, has_readers, [{"ports": others}])
 
 
 def allow_list_policy(
-    cluster: str, namespace: str, uid: str, allowed: AllowList, operator_namespace: str
+    cluster: str,
+    namespace: str,
+    uid: str,
+    allowed: AllowList,
+    operator_namespace: str,
+    *,
+    has_readers: bool = False,
 ) -> Manifest:
     """Let in only those on the list, and those that the cluster needs."""
     operator = {
@@ -37,11 +44,11 @@ def allow_list_policy(
         **_pods({"app.kubernetes.io/name": "kvoperator"}),
     }
     jobs = _pods({"app.kubernetes.io/name": names.SNAPSHOT_APP})
-    members = _pods(names.selector_labels(cluster))
+    members = _members(cluster, has_readers)
     rules = [_rule([members, operator, jobs, *allowed.clients], names.CLIENT_PORT)]
     if allowed.scrapers:  # a rule with an empty `from` would allow everyone
         rules.append(_rule(allowed.scrapers, names.METRICS_PORT))
-    return _policy(cluster, namespace, uid, rules)
+    return _policy(cluster, namespace, uid, has_readers, rules)
 
 
 def marked(policy: Manifest) -> Manifest:
@@ -54,11 +61,15 @@ def _pods(labels: dict[str, str]) -> Manifest:
     return {"podSelector": {"matchLabels": labels}}
 
 
+def _members(cluster: str, has_readers: bool) -> Manifest:
+    return _pods(everyone_labels(cluster) if has_readers else names.selector_labels(cluster))
+
+
 def _rule(sources: Sequence[object], port: int) -> Manifest:
     return {"from": list(sources), "ports": [{"port": port, "protocol": "TCP"}]}
 
 
-def _policy(cluster: str, namespace: str, uid: str, rules: list[Manifest]) -> Manifest:
+def _policy(cluster: str, namespace: str, uid: str, has_readers: bool, rules: list[Manifest]) -> Manifest:
     return stamped(
         {
             "apiVersion": "networking.k8s.io/v1",
@@ -70,9 +81,9 @@ def _policy(cluster: str, namespace: str, uid: str, rules: list[Manifest]) -> Ma
                 "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
             },
             "spec": {
-                **_pods(names.selector_labels(cluster)),
+                **_members(cluster, has_readers),
                 "policyTypes": ["Ingress"],
-                "ingress": [_rule([_pods(names.selector_labels(cluster))], names.PEER_PORT), *rules],
+                "ingress": [_rule([_members(cluster, has_readers)], names.PEER_PORT), *rules],
             },
         }
     )

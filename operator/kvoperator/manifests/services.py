@@ -3,12 +3,13 @@
 from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
 from kvoperator.model import names
 from kvoperator.model.observed import Role
+from kvoperator.model.readers import everyone_labels
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["client_service", "headless_service"]
 
 
-def headless_service(cluster: str, namespace: str, uid: str) -> Manifest:
+def headless_service(cluster: str, namespace: str, uid: str, *, has_readers: bool = False) -> Manifest:
     """Gives every member pod its own DNS name."""
     return _service(
         cluster,
@@ -19,7 +20,7 @@ def headless_service(cluster: str, namespace: str, uid: str) -> Manifest:
             "clusterIP": "None",
             # A joining member becomes ready only after its peers can resolve its name.
             "publishNotReadyAddresses": True,
-            "selector": names.selector_labels(cluster),
+            "selector": everyone_labels(cluster) if has_readers else names.selector_labels(cluster),
             "ports": [
                 _port("client", names.CLIENT_PORT),
                 _port("peer", names.PEER_PORT),
@@ -29,8 +30,14 @@ def headless_service(cluster: str, namespace: str, uid: str) -> Manifest:
     )
 
 
-def client_service(cluster: str, namespace: str, uid: str, spec: ClusterSpec | None = None) -> Manifest:
-    """Selects the voters. Learners don't serve clients. Kubernetes chooses and keeps the node port."""
+def client_service(
+    cluster: str, namespace: str, uid: str, spec: ClusterSpec | None = None, *, has_readers: bool = False
+) -> Manifest:
+    """Selects the voters and the readers. Kubernetes chooses and keeps the node port.
+
+    No selector can match both of them but not the learners. These stay out because they are never ready.
+    """
+    voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
     spec = spec or ClusterSpec()
     reach: Manifest = {"type": spec.service.type}
     if spec.service.source_ranges:
@@ -46,7 +53,7 @@ def client_service(cluster: str, namespace: str, uid: str, spec: ClusterSpec | N
         annotations=dict(spec.service.annotations),
         spec={
             **reach,
-            "selector": {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value},
+            "selector": everyone_labels(cluster) if has_readers else voters,
             "ports": [_port("client", names.CLIENT_PORT)],
         },
     )

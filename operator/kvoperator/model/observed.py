@@ -7,7 +7,7 @@ can report a member as unhealthy, by an exit code or a container that doesn't ru
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
-from typing import NewType
+from typing import Any, NewType
 
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
@@ -27,6 +27,7 @@ __all__ = [
     "Observed",
     "ObservedClaim",
     "ObservedPod",
+    "ObservedReaders",
     "ObservedWorkload",
     "Role",
     "SnapshotSource",
@@ -206,6 +207,9 @@ class Membership:
 
     cluster_id: ClusterId
     members: tuple[MemberView, ...]
+    """The voters and the learners."""
+    readers: tuple[MemberView, ...] = ()
+    """Listed separately, so that no rule of the serial lane can take one for a learner."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
@@ -244,6 +248,20 @@ class SnapshotSource:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ObservedReaders:
+    workload: dict[str, Any] | None = None
+    """The StatefulSet with the readers' name, whoever owns it."""
+    pods: Mapping[int, ObservedPod] = field(default_factory=dict)
+    refusals: Mapping[str, str] = field(default_factory=dict)
+    """Why the members have refused to add a reader, by the name of its pod."""
+
+    @property
+    def running(self) -> list[ObservedPod]:
+        """The pods that may have clients, now or after an election. A change of TLS waits only for these."""
+        return [pod for pod in self.pods.values() if pod.is_running and not pod.is_node_lost]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Observed:
     name: str
     namespace: str
@@ -259,6 +277,7 @@ class Observed:
     """The objects that exist, by kind."""
     workload: ObservedWorkload | None = None
     pods: tuple[ObservedPod, ...] = ()
+    readers: ObservedReaders = field(default_factory=ObservedReaders)
     pod_labels: tuple[Mapping[str, str], ...] = ()
     """All labels of each pod, including those that other programs have added."""
     policies: tuple[NamespacePolicy, ...] = ()

@@ -39,7 +39,7 @@ _ADVICE: Final = {
         ("CrashLoop", "InitFailed"), "To collect the logs: kubectl kv report {name} -n {namespace}"
     ),
     **dict.fromkeys(
-        ("MembersUnhealthy", "MountFailed", "ContainerFailed", "DeadlineExceeded"),
+        ("MembersUnhealthy", "MountFailed", "ContainerFailed", "DeadlineExceeded", "ReadersUnhealthy"),
         "For details: kubectl describe pods -l kvcluster.dev/cluster={name} -n {namespace}",
     ),
     **dict.fromkeys(

@@ -82,6 +82,7 @@ def collect(session: ClusterSession) -> Json:
         "authentication": bool(at(cluster.spec, "auth", "managed") or at(cluster.spec, "auth", "secretName")),
         "operation": cluster.status("operation"),
         "members": members,
+        "readers": cluster.status("readers"),
         "certificates": certificates,
         "backup": (cluster.status("backup") or {}) if cluster.spec.get("backup") else None,
         "lastSnapshot": _snapshot(succeeded[-1]) if succeeded else None,

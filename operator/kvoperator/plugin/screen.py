@@ -76,6 +76,11 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
         if follow.get("lagSeconds") is not None:
             parts.append(f"lag {follow['lagSeconds']:g} s")
         yield "Standby", ", ".join(parts) + (f": {follow['message']}" if follow.get("message") else "")
+    if readers := facts.get("readers"):
+        yield "Readers", f"{readers.get('summary')} serve"
+        for one in readers.get("members") or ():
+            if not one.get("ready"):
+                yield "", f"{one['name']}: {one.get('message')}"
     if operation := facts["operation"]:
         yield "Operation", f"{operation.get('type')} {operation.get('target')}, step {operation.get('step')}"
     for why in dict.fromkeys(facts["notShown"].values()):

@@ -13,6 +13,7 @@ from kvoperator.model.follow import FollowReason
 from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ExitCode, ObservedPod
+from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["Cause", "with_cause"]
@@ -85,7 +86,11 @@ def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]
     of_pods = list(_of_members(context))
     # A lane may know why a Secret is missing, or why a member doesn't answer.
     causes += [one for one in of_pods if one.reason not in (Cause.SECRET_MISSING, Reason.UNREACHABLE)]
-    causes += [_Found(one.reason, one.message) for one in problems if _is_lasting(context, one)]
+    causes += [
+        _Found(one.reason, one.message)
+        for one in problems
+        if _is_lasting(context, one) and one.type != ReadersCondition.READY
+    ]
     causes += of_pods
     if not causes:
         return ready

@@ -8,6 +8,7 @@ from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim, PatchPod
 from kvoperator.model.age import age_annotations
 from kvoperator.model.observed import Role, hex_id
+from kvoperator.model.readers import everyone_labels
 
 __all__ = ["label_pods", "mark_claims"]
 
@@ -24,7 +25,7 @@ def label_pods(context: Context) -> Decision | None:
         annotations: dict[str, str] = {}
         member = context.view.by_ordinal.get(pod.ordinal)
         if not pod.is_selected:
-            labels = names.selector_labels(observed.name)
+            labels = names.selector_labels(observed.name) | everyone_labels(observed.name)
         if member is not None:
             role = Role.LEARNER if member.is_learner else Role.VOTER
             if pod.role != role.value:

@@ -18,6 +18,7 @@ from kvoperator.model.reading import Reader
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = [
+    "has_readers",
     "is_name_taken",
     "network_annotations",
     "network_hint",
@@ -28,6 +29,11 @@ __all__ = [
 
 _SHOWN_POLICIES = 2
 """A policy's name may have 253 characters, and the advice must still fit into the message."""
+
+
+def has_readers(spec: ClusterSpec, observed: Observed) -> bool:
+    """Whether the Services and the policy must select readers. Stopping readers still need that."""
+    return bool(spec.readers or observed.readers.pods)
 
 
 def is_name_taken(observed: Observed) -> bool:
@@ -59,15 +65,16 @@ def network_annotations(spec: ClusterSpec, observed: Observed) -> dict[str, str]
 
 def wanted_policy(spec: ClusterSpec, observed: Observed) -> Manifest | None:
     owner = observed.name, observed.namespace, observed.uid
+    is_wide = has_readers(spec, observed)
     if spec.allow_list is not None:
         outside = ({"ipBlock": {"cidr": one}} for one in spec.service.source_ranges)
         allowed = replace(spec.allow_list, clients=(*spec.allow_list.clients, *outside))
-        return marked(allow_list_policy(*owner, allowed, observed.operator_namespace))
+        return marked(allow_list_policy(*owner, allowed, observed.operator_namespace, has_readers=is_wide))
     if _keeps_open_policy(spec, observed):
-        return network_policy(*owner)
+        return network_policy(*owner, has_readers=is_wide)
     if not spec.closes_peer_port or any(one.limits_ingress for one in observed.policies):
         return None
-    return marked(network_policy(*owner))
+    return marked(network_policy(*owner, has_readers=is_wide))
 
 
 def peer_port_problem(spec: ClusterSpec, observed: Observed) -> str:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.manifests.images import node_image, version_of
+from kvoperator.manifests.images import is_first_version, node_image
 from kvoperator.manifests.tls import wanted_transport
 from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model.observed import Observed
@@ -27,8 +27,8 @@ _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIF
 
 
 def present_transports(observed: Observed) -> list[Transport]:
-    """The settings of all pods, the newest last, and then those of the template."""
-    pods = sorted(observed.pods, key=lambda pod: pod.created_s)
+    """The settings of running readers, of all other pods with the newest last, and of the template."""
+    pods = [*observed.readers.running, *sorted(observed.pods, key=lambda pod: pod.created_s)]
     found = [pod.transport for pod in pods if pod.transport is not None and not pod.is_copied]
     workload = observed.workload
     template = workload.transport if workload is not None and not workload.is_copied else None
@@ -56,9 +56,7 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
         return wanted
     clients = _relevant(present, wanted, lambda one: one.client)
     peers = _relevant(present, wanted, lambda one: one.peer)
-    urls = (
-        [url for one in observed.membership.members for url in one.peer_urls] if observed.membership else []
-    )
+    urls = _peer_urls(observed)
     have_moved = bool(urls) and all(url.startswith("https") == wanted.has_peer_tls for url in urls)
     client = _step(wanted.client, clients, observed.tls, keeps_both=False)
     peer = _step(wanted.peer, peers, observed.tls, keeps_both=peers[-1].serves_both and not have_moved)
@@ -90,6 +88,17 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     )
 
 
+def _peer_urls(observed: Observed) -> list[str]:
+    if observed.membership is None:
+        return []
+    running = {pod.name for pod in observed.readers.running}
+    members = (
+        *observed.membership.members,
+        *(one for one in observed.membership.readers if one.name in running),
+    )
+    return [url for one in members for url in one.peer_urls]
+
+
 def _is_unborn(observed: Observed) -> bool:
     """Whether no member has ever run, perhaps because a Secret is missing."""
     is_founding = observed.workload is not None and observed.workload.initial_state == STATE_NEW
@@ -99,17 +108,13 @@ def _is_unborn(observed: Observed) -> bool:
 
 def _cannot_share_ports(spec: ClusterSpec, observed: Observed) -> bool:
     images = observed.status.images or observed.default_images
-    return _is_first_version(node_image(spec.image, images.node))
+    return is_first_version(node_image(spec.image, images.node))
 
 
 def _may_run_first_version(observed: Observed) -> bool:
     """Until an upgrade is done, pods may get the old image, whatever the spec says."""
     upgrade, workload = observed.status.upgrade, observed.workload
-    return _is_first_version(upgrade.old_image if upgrade else workload.image if workload else "")
-
-
-def _is_first_version(image: str) -> bool:
-    return version_of(image).removeprefix("v").startswith("0.1.")
+    return is_first_version(upgrade.old_image if upgrade else workload.image if workload else "")
 
 
 def _relevant(
@@ -173,7 +178,8 @@ def _has_lasted(observed: Observed, since_s: float) -> bool:
     pods, replicas = observed.pods, observed.workload.replicas if observed.workload is not None else 0
     if pods and all(pod.waiting_reason == "CrashLoopBackOff" for pod in pods):
         return True
-    return len(pods) >= max(replicas, 1) and all(pod.created_s <= since_s for pod in pods)
+    everyone = (*pods, *(pod for pod in observed.readers.running if pod.is_ready))
+    return len(pods) >= max(replicas, 1) and all(pod.created_s <= since_s for pod in everyone)
 
 
 def _uses_tls(wanted: Side, present: Sequence[Side]) -> bool:

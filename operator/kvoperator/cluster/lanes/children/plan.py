@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
-from kvoperator.cluster.plan.network import is_name_taken, wanted_policy
+from kvoperator.cluster.plan.network import has_readers, is_name_taken, wanted_policy
 from kvoperator.cluster.plan.workload import correction
 from kvoperator.manifests.access import service_account
 from kvoperator.manifests.disruption import disruption_budget
@@ -32,8 +32,9 @@ def plan_children(context: Context) -> Proposal[ChildAction]:
 def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     observed = context.observed
     name, namespace, uid = observed.name, observed.namespace, observed.uid
+    is_wide = has_readers(context.spec, observed)
     yield ChildKind.SERVICE_ACCOUNT, service_account(name, namespace, uid, observed.account_name)
-    yield ChildKind.HEADLESS_SERVICE, headless_service(name, namespace, uid)
+    yield ChildKind.HEADLESS_SERVICE, headless_service(name, namespace, uid, has_readers=is_wide)
     # While the number of voters is unknown, keep an existing budget: there may be more voters than the spec
     # now asks for.
     if context.view.membership is not None or ChildKind.DISRUPTION_BUDGET not in observed.children:
@@ -42,7 +43,10 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     if (policy := wanted_policy(context.spec, observed)) is not None:
         yield ChildKind.NETWORK_POLICY, policy
     if _is_founded_for_good(observed) and not _waits_for_authentication(context):
-        yield ChildKind.CLIENT_SERVICE, client_service(name, namespace, uid, context.spec)
+        yield (
+            ChildKind.CLIENT_SERVICE,
+            client_service(name, namespace, uid, context.spec, has_readers=is_wide),
+        )
 
 
 def _waits_for_authentication(context: Context) -> bool:

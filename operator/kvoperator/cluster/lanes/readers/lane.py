@@ -1,0 +1,102 @@
+"""The entry of this lane in the table. It makes no request for a cluster without readers."""
+
+import base64
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import PODS, SECRETS
+from kvoperator.cluster.act import act_on_cluster, healthy_endpoints
+from kvoperator.cluster.inspection.checks import Use, check
+from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
+from kvoperator.cluster.lanes.readers.report import readers_condition, readers_status
+from kvoperator.cluster.lanes.single_pod import Apply, Delete
+from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import KubeRefusedError, MemberRefusedError, MemberTooOldError
+from kvoperator.model.inspection import CertificateReason
+from kvoperator.model.readers import ANNOTATION_REFUSAL, ReadersCondition, ReadersReason, reader_host
+
+__all__ = ["LANE"]
+
+_LOOK_AGAIN_S: Final = 2.0
+"""While something is amiss. No watch reports the member list, or the end of a delay."""
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
+    readers = Readers(context, await _certificate_problem(context, tools))
+    if not (context.spec.readers or readers.pods or readers.workload or readers.members):
+        return Proposal(sections={"readers": None})
+    changes, warning = tuple(readers.changes()), await _warning(readers, tools)
+    shown = readers_condition(readers, warning, has_work=bool(changes))
+    is_idle = shown.status == "True" or context.spec.is_hibernated or context.spec.is_paused
+    return Proposal(
+        changes=changes,
+        conditions=(shown,),
+        sections={"readers": readers_status(readers, warning)},
+        requeue_after_s=inf if is_idle else _LOOK_AGAIN_S,
+    )
+
+
+async def _certificate_problem(context: Context, tools: Tools) -> str:
+    """A user's own certificate for peers may list the voters' names one by one."""
+    tls, observed = context.spec.tls, context.observed
+    if not context.spec.readers or tls is None or tls.managed is not None:
+        return ""
+    hosts = tuple(reader_host(observed.name, observed.namespace, n) for n in range(context.spec.readers))
+    use = Use(secret=tls.peer_secret, trusted_by="", usages=(), hosts=hosts)
+    with suppress(KubeRefusedError):  # the operator needs only its own Secret
+        secret = await tools.cache.get(SECRETS, observed.namespace, use.secret) or {}
+        files = {key: base64.b64decode(text or "") for key, text in (secret.get("data") or {}).items()}
+        for finding in check([use], {use.secret: files}, context.now_s).findings:
+            if finding.reason is CertificateReason.WRONG_NAME:
+                tools.cache.forget_secrets(observed.namespace)  # the user may be correcting it
+                return f"{finding.message}. Add the name *.{hosts[0].partition('.')[2]}"
+    return ""
+
+
+async def _warning(readers: Readers, tools: Tools) -> str:
+    """What Kubernetes says about the first reader that has no pod, or whose pod doesn't start."""
+    for ordinal in range(readers.replicas):
+        pod = readers.pods.get(ordinal)
+        about = readers.workload if pod is None else {"metadata": {"uid": pod.uid}}
+        if about is not None and (pod is None or not (pod.is_running or pod.message)):
+            return await latest_warning(about, readers.context, tools)
+    return ""
+
+
+async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
+    if isinstance(action, Apply | Delete):
+        await carry_out(action, context, tools)
+        return []
+    if isinstance(action, AddReader):
+        return await _add(action, context, tools)
+    return await act_on_cluster(action, context, tools)
+
+
+async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Event]:
+    """Add the reader. A refusal goes into an annotation of its pod, from which later passes report it."""
+    observed, refusal, events = context.observed, "", []
+    members = await tools.connect(observed.namespace, context.spec)
+    try:
+        member_id = await members.add_reader(healthy_endpoints(context), action.peer_url)
+        events = [Event(reason="ReaderAdded", message=f"added {action.pod_name} ({member_id:x}) as a reader")]
+    except MemberTooOldError:
+        advice = "Set spec.version to 0.2.0 or later"
+        refusal = f"{ReadersReason.UNSUPPORTED}: the members' image has no readers. {advice}"
+    except MemberRefusedError as error:
+        # Without the countdown, which would change the pod and the status at each attempt.
+        refusal = f"{ReadersReason.REFUSED}: {re.sub(r'; try again in [0-9]+ s', '', str(error))}"
+    if refusal != observed.readers.refusals.get(action.pod_name, ""):
+        patch = {"metadata": {"annotations": {ANNOTATION_REFUSAL: refusal or None}}}
+        await tools.cache.patch(PODS, observed.namespace, action.pod_name, patch, uid=action.pod_uid)
+    return events
+
+
+LANE: Final[Lane[Action]] = Lane(propose_live=_propose, act=_act, conditions=(ReadersCondition.READY,))

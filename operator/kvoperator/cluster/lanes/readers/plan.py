@@ -1,0 +1,301 @@
+"""Plans the changes to the readers. No reader's data or vote counts, so they may all change at once.
+
+A reader's volume ends with its pod, so each pod gets a member of its own. The operator adds that member only
+after the pod's container has started. Therefore a member whose pod has never run belongs to an earlier pod.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from kvoperator.cluster.lanes import single_pod
+from kvoperator.cluster.lanes.single_pod import Apply, Delete
+from kvoperator.cluster.plan.changes import Change, change_of
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.origin import is_copy
+from kvoperator.cluster.plan.repair import fault_of
+from kvoperator.manifests.images import is_first_version, node_image, with_image
+from kvoperator.manifests.metadata import Manifest, short_hash
+from kvoperator.manifests.readers import readers_stateful_set
+from kvoperator.manifests.tls import schemes, transport_of
+from kvoperator.manifests.workload import STATE_EXISTING, spec_hash
+from kvoperator.model import names
+from kvoperator.model.actions import DeletePod, RemoveMember, UpdateMember
+from kvoperator.model.conditions import Condition
+from kvoperator.model.observed import ChildKind, MemberView, ObservedPod
+from kvoperator.model.quantity import quantity_text
+from kvoperator.model.readers import (
+    ReadersCondition,
+    ReadersReason,
+    reader_host,
+    reader_name,
+    reader_selector,
+    workload_name,
+)
+from kvoperator.model.status import OperationType, from_timestamp
+
+__all__ = ["Action", "AddReader", "Hold", "Readers"]
+
+_ADD_AGAIN_S: Final = 5.0
+"""Seconds until the operator asks again after the members have refused a reader."""
+_MIN_LIFE_S: Final = 10.0
+"""A pod whose data is unusable is replaced no earlier, in case each new pod fails in the same way."""
+_JOIN_S: Final = 900.0
+"""A new member waits at most 10 minutes to be added. One that runs for longer has another member's data."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddReader:
+    pod_name: str
+    pod_uid: str
+    peer_url: str
+
+
+Action = Apply | Delete | AddReader | DeletePod | RemoveMember | UpdateMember
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """Why no more readers may start."""
+
+    reason: ReadersReason
+    message: str
+
+
+class Readers:
+    """The readers of one cluster in one pass."""
+
+    def __init__(self, context: Context, certificate_problem: str = "") -> None:
+        self.context = context
+        observed, spec, operation = context.observed, context.spec, context.operation
+        self.pods = dict(sorted(observed.readers.pods.items()))
+        self.members = _own_members(context)
+        live = observed.readers.workload
+        is_own = live is None or single_pod.is_own(live, observed.uid, reader_selector(observed.name))
+        self.workload = live if is_own else None
+        # Readers get a new image after all voters serve with it, so an upgrade that fails never reaches them.
+        if context.upgrade is not None:
+            spec = replace(spec, image=with_image(spec.image, context.upgrade.old_image))
+        self._image = node_image(spec.image, context.images.node)
+        self._size = _volume_size(context)
+        restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
+        pods_hash = spec_hash(spec, context.images, restarted_at)
+        self._hash = short_hash([pods_hash, self._size, spec.volume_quota_bytes])
+        # During a recovery, readers may have entries that the chosen member lacks.
+        is_recovering = operation is not None and operation.type is OperationType.RECOVER
+        must_stop = (
+            spec.is_hibernated
+            or is_recovering
+            or is_copy(observed)
+            or context.initial_state != STATE_EXISTING
+        )
+        self.hold = self._hold(certificate_problem, is_own=is_own, must_stop=must_stop)
+        present = self.workload["spec"]["replicas"] if self.workload is not None else 0
+        self.replicas: int = 0 if must_stop else min(spec.readers, present) if self.hold else spec.readers
+
+    def _hold(self, certificate_problem: str, *, is_own: bool, must_stop: bool) -> Hold | None:
+        context, name = self.context, self.context.observed.name
+        if not is_own:
+            message = f"StatefulSet {workload_name(name)} exists, and this KVCluster doesn't own it"
+            return Hold(ReadersReason.NAME_TAKEN, message)
+        if is_first_version(self._image):
+            message = f"{self._image} has no readers. Set spec.version to 0.2.0 or later"
+            return Hold(ReadersReason.UNSUPPORTED, message)
+        if certificate_problem:
+            return Hold(ReadersReason.WRONG_CERTIFICATE, certificate_problem)
+        if must_stop or context.view.membership is None:
+            return Hold(ReadersReason.WAITING, "readers start when the voters serve")
+        # A reader needs its DNS name, and its peer port must never be open.
+        for kind, field in (
+            (ChildKind.HEADLESS_SERVICE, "selector"),
+            (ChildKind.NETWORK_POLICY, "podSelector"),
+        ):
+            live: Any = context.observed.children.get(kind)
+            selector = live["spec"].get(field) or {} if live is not None else {}
+            is_narrow = selector.get("matchLabels", selector) == names.selector_labels(name)
+            if is_narrow and names.FIELD_MANAGER in (live["metadata"].get("labels") or {}).values():
+                return Hold(ReadersReason.WAITING, f"waiting for the {kind} to select the readers")
+        return None
+
+    @property
+    def last_condition(self) -> Condition | None:
+        conditions = self.context.observed.status.conditions
+        return next((one for one in conditions if one.type == ReadersCondition.READY), None)
+
+    def is_serving(self, ordinal: int) -> bool:
+        pod = self.pods.get(ordinal)
+        return pod is not None and pod.is_ready and pod.is_selected and not pod.is_terminating
+
+    def is_outdated(self, pod: ObservedPod) -> bool:
+        restarted_at = self._template_annotation(names.ANNOTATION_KUBECTL_RESTART)
+        return pod.spec_hash != self._hash or restarted_at not in (None, pod.restarted_at) or pod.is_copied
+
+    def _template_annotation(self, name: str) -> str | None:
+        template = self.workload["spec"]["template"] if self.workload is not None else {}
+        found: str | None = ((template.get("metadata") or {}).get("annotations") or {}).get(name)
+        return found
+
+    def changes(self) -> Iterator[Change[Action]]:
+        context = self.context
+        if self.replicas:
+            yield from single_pod.correction(self._manifest(), self.workload)
+        elif self.workload is not None:
+            yield from single_pod.deletion(self.workload, "no reader is to run")
+        yield from self._removals()
+        for pod in self.pods.values():
+            if why := self._why_replaced(pod):
+                is_forced = pod.is_terminating
+                yield self._change(
+                    DeletePod(name=pod.name, uid=pod.uid, why=why, is_forced=is_forced), pod.name
+                )
+        if context.view.membership is not None:
+            yield from self._new_urls()
+            yield from self._additions()
+
+    def _manifest(self) -> Manifest:
+        voters = self.context.wanted_workload
+        return readers_stateful_set(
+            voters, replicas=self.replicas, image=self._image, size=self._size, spec_hash=self._hash
+        )
+
+    def _change(self, action: DeletePod | RemoveMember | UpdateMember, subject: str) -> Change[Action]:
+        return replace(change_of(action, self.context.observed), subject=f"{type(action).__name__} {subject}")
+
+    def _removals(self) -> Iterator[Change[Action]]:
+        for ordinal, member in self.members:
+            pod, fault = self.pods.get(ordinal), fault_of(self.pods.get(ordinal))
+            if pod is None or not _has_run(pod) or (pod.is_terminating and pod.is_node_lost):
+                why = "its pod is gone"
+            elif fault is not None:
+                why = fault.why
+            elif self._member(ordinal) != member:
+                why = "another member has its pod's address"
+            else:
+                continue
+            name = reader_name(self.context.observed.name, ordinal)
+            action = RemoveMember(
+                member_id=member.id,
+                peer_url=",".join(member.peer_urls),
+                pod_name=name,
+                why=why,
+                is_wanted=fault is None,
+            )
+            yield self._change(action, name)
+
+    def _member(self, ordinal: int) -> MemberView | None:
+        return next((member for n, member in self.members if n == ordinal), None)
+
+    def _why_stray(self, pod: ObservedPod) -> str:
+        """Why the pod must go although its StatefulSet doesn't delete it."""
+        if pod.is_terminating:
+            # No kubelet will confirm the deletion. If the pod still runs, the members refuse it.
+            is_removed = self.context.view.membership is not None and self._member(pod.ordinal) is None
+            return "its node is lost" if pod.is_node_lost and is_removed else ""
+        if not pod.is_selected:
+            return "it has lost its labels"
+        return "no reader is to run" if pod.is_orphan and not self.replicas else ""
+
+    def _why_replaced(self, pod: ObservedPod) -> str:
+        if pod.is_terminating or not pod.is_selected or pod.ordinal >= self.replicas:
+            return self._why_stray(pod)
+        now_s, member = self.context.now_s, self._member(pod.ordinal)
+        if pod.phase in ("Failed", "Succeeded"):
+            return "it has ended"
+        if (fault := fault_of(pod)) is not None and now_s - pod.created_s >= _MIN_LIFE_S:
+            return fault.why
+        if (
+            member is not None
+            and not member.has_started
+            and pod.is_running
+            and now_s - pod.started_s > _JOIN_S
+        ):
+            return "it doesn't join"
+        has_template = self._template_annotation(names.ANNOTATION_SPEC_HASH) == self._hash
+        if has_template and self.is_outdated(pod) and (not pod.is_ready or self._may_restart(pod)):
+            return "its settings have changed"
+        return ""
+
+    def _may_restart(self, pod: ObservedPod) -> bool:
+        """Readers that serve restart one at a time, the last one first, and after the voters."""
+        voters = self.context.observed.pods
+        if self.context.view.membership is None:
+            return False
+        if any(self.context.is_outdated(one) or not one.is_ready or one.is_terminating for one in voters):
+            return False
+        waiting = (n for n in range(self.replicas) if self.is_serving(n) and self.is_outdated(self.pods[n]))
+        return pod.ordinal == max(waiting) and not any(map(self.is_starting, range(self.replicas)))
+
+    def is_starting(self, ordinal: int) -> bool:
+        """Whether the reader is away, but not for so long that the others should stop waiting for it."""
+        pod, shown, now_s = self.pods.get(ordinal), self.last_condition, self.context.now_s
+        if pod is None:
+            since_s = from_timestamp(shown.last_transition) if shown and shown.status == "False" else now_s
+        elif pod.is_terminating:
+            return not pod.is_node_lost
+        else:
+            since_s = pod.created_s
+        return not self.is_serving(ordinal) and now_s - since_s < self.context.spec.progress_deadline_s
+
+    def _url(self, ordinal: int, *, has_tls: bool) -> str:
+        host = reader_host(self.context.observed.name, self.context.observed.namespace, ordinal)
+        return f"{'https' if has_tls else 'http'}://{host}:{names.PEER_PORT}"
+
+    def _new_urls(self) -> Iterator[Change[Action]]:
+        """Follow a change of TLS, and undo changes by hand."""
+        has_tls = transport_of(self.context.spec, self.context.observed.name).has_peer_tls
+        for ordinal, pod in self.pods.items():
+            member = self._member(ordinal)
+            if member is None or pod.transport is None or pod.is_terminating:
+                continue
+            # A pod finds its new member by the URL in its flags.
+            url = self._url(ordinal, has_tls=has_tls if member.has_started else pod.transport.has_peer_tls)
+            if member.peer_urls != (url,) and url.partition(":")[0] in schemes(pod.transport.peer):
+                action = UpdateMember(
+                    member_id=member.id, pod_name=pod.name, before=member.peer_urls, peer_url=url
+                )
+                yield self._change(action, pod.name)
+
+    def _additions(self) -> Iterator[Change[Action]]:
+        context, upgrade = self.context, self.context.upgrade
+        # The first reader raises the feature level, after which an upgrade could not go back.
+        if upgrade is not None and not upgrade.has_failed and not self.members:
+            return
+        for ordinal, pod in self.pods.items():
+            is_waiting = _has_run(pod) and not pod.is_terminating and fault_of(pod) is None
+            if is_waiting and ordinal < self.replicas and self._member(ordinal) is None:
+                transport = pod.transport or transport_of(context.spec, context.observed.name)
+                url = self._url(ordinal, has_tls=transport.has_peer_tls)
+                yield Change(
+                    action=AddReader(pod_name=pod.name, pod_uid=pod.uid, peer_url=url),
+                    subject=f"AddReader {pod.name}",
+                    description=f"add reader {url}",
+                    needs_second_look=False,
+                    is_routine=True,  # the lane's condition says more, also while the members refuse
+                    repeat_after_s=_ADD_AGAIN_S,
+                )
+
+
+def _has_run(pod: ObservedPod) -> bool:
+    return pod.is_running or pod.last_exit is not None
+
+
+def _own_members(context: Context) -> list[tuple[int, MemberView]]:
+    """The readers with the address of a pod, and then those with only its name. Others are left alone."""
+    observed, membership = context.observed, context.view.membership
+    stem, by_address, by_name = workload_name(observed.name), [], []
+    for member in membership.readers if membership is not None else ():
+        host = urlsplit(member.peer_urls[0]).hostname or "" if member.peer_urls else ""
+        ordinal = names.ordinal_of(stem, host.partition(".")[0])
+        if ordinal is not None and host == reader_host(observed.name, observed.namespace, ordinal):
+            by_address.append((ordinal, member))
+        elif (ordinal := names.ordinal_of(stem, member.name)) is not None:
+            by_name.append((ordinal, member))
+    return by_address + by_name
+
+
+def _volume_size(context: Context) -> str:
+    """What the voters' volumes have. So readers grow after the voters, and not if their growth fails."""
+    used = (claim for claim in context.own_claims if claim.ordinal < context.spec.replicas)
+    sizes = (min(claim.capacity_bytes, claim.requested_bytes) for claim in used)
+    return quantity_text(min(filter(None, sizes), default=context.spec.storage_bytes))

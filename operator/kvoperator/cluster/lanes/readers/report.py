@@ -1,0 +1,92 @@
+"""The condition ReadersReady and `status.readers`."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from kvoperator.cluster.lanes.readers.plan import Readers
+from kvoperator.cluster.plan.decision import START_S
+from kvoperator.model.conditions import Condition, Reason, condition
+from kvoperator.model.observed import hex_id
+from kvoperator.model.readers import ReadersCondition, ReadersReason, reader_name
+
+__all__ = ["readers_condition", "readers_status"]
+
+
+def readers_status(readers: Readers, warning: str) -> Mapping[str, Any]:
+    context, ids = readers.context, {ordinal: member.id for ordinal, member in reversed(readers.members)}
+    shown = []
+    for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
+        name, is_ready = reader_name(context.observed.name, ordinal), readers.is_serving(ordinal)
+        one = {"id": hex_id(ids[ordinal])} if ordinal in ids else {}
+        one |= {} if is_ready else {"message": _state(readers, ordinal, warning)[1]}
+        shown.append({"name": name, "ready": is_ready, **one})
+    ready = sum(map(readers.is_serving, readers.pods))
+    counts = {
+        "replicas": len(readers.pods),
+        "readyReplicas": ready,
+        "summary": f"{ready}/{context.spec.readers}",
+    }
+    return counts | ({"members": shown} if shown else {})
+
+
+def readers_condition(readers: Readers, warning: str, *, has_work: bool) -> Condition:
+    """``warning`` is the latest from Kubernetes about a pod that is missing or doesn't start."""
+    spec, generation = readers.context.spec, readers.context.observed.generation
+    kind, order = ReadersCondition.READY, list(ReadersReason)
+    if spec.is_hibernated:
+        return condition(kind, False, Reason.HIBERNATED, "spec.hibernated is set", generation=generation)
+    problems = list(_problems(readers, warning))
+    count = f"{sum(map(readers.is_serving, readers.pods))} of {spec.readers} readers serve"
+    if problems:
+        reason, message = max(problems, key=lambda one: order.index(one[0]))
+        return condition(kind, False, reason, f"{count}; {message}", generation=generation)
+    if has_work:
+        return condition(kind, False, ReadersReason.CHANGING, count, generation=generation)
+    return condition(kind, True, ReadersReason.SERVING, count, generation=generation)
+
+
+def _problems(readers: Readers, warning: str) -> Iterator[tuple[ReadersReason, str]]:
+    context = readers.context
+    hold, wanted = readers.hold, context.spec.readers
+    if (
+        hold is not None
+        and wanted
+        and (hold.reason is not ReadersReason.WAITING or readers.replicas < wanted)
+    ):
+        yield hold.reason, hold.message
+    for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
+        name = reader_name(context.observed.name, ordinal)
+        if ordinal >= readers.replicas or not readers.is_serving(ordinal):
+            reason, message = _state(readers, ordinal, warning)
+            yield reason, f"{name}: {message}"
+        elif readers.is_outdated(readers.pods[ordinal]):
+            yield ReadersReason.CHANGING, f"{name}: waiting for its restart"
+
+
+def _state(readers: Readers, ordinal: int, warning: str) -> tuple[ReadersReason, str]:
+    """Why a reader doesn't serve."""
+    context, pod = readers.context, readers.pods.get(ordinal)
+    changing, unhealthy = ReadersReason.CHANGING, ReadersReason.UNHEALTHY
+    if pod is None:
+        return (unhealthy, warning) if warning else (changing, "waiting for its pod")
+    if pod.is_node_lost:
+        return unhealthy, "its node is unreachable"
+    if pod.is_terminating or ordinal >= readers.replicas:
+        return changing, "stopping"
+    if context.view.membership is None:
+        return ReadersReason.WAITING, "waiting for a quorum of voters"
+    is_member = any(n == ordinal for n, _ in readers.members)
+    if not is_member and (refusal := context.observed.readers.refusals.get(pod.name)):
+        reason, _, message = refusal.partition(": ")
+        return (
+            ReadersReason.UNSUPPORTED if reason == ReadersReason.UNSUPPORTED else ReadersReason.REFUSED,
+            message,
+        )
+    is_new = context.now_s - pod.created_s < START_S
+    if not pod.is_running:
+        return changing if is_new else unhealthy, pod.message or (not is_new and warning) or "starting"
+    if not is_member:
+        return changing, "waiting to be added"
+    if readers.is_starting(ordinal):
+        return changing, "catching up"
+    return unhealthy, "it lags behind the voters, or can't reach them"

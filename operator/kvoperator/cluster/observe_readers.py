@@ -1,0 +1,51 @@
+"""Reads the readers' StatefulSet and pods. A cluster without readers costs no request to the API server."""
+
+from dataclasses import replace
+
+from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeReader, Manifest
+from kvoperator.clients.objects import pod_from
+from kvoperator.model import names
+from kvoperator.model.observed import ObservedReaders
+from kvoperator.model.readers import (
+    ANNOTATION_REFUSAL,
+    MAX_READERS,
+    everyone_labels,
+    reader_name,
+    reader_selector,
+    workload_name,
+)
+
+__all__ = ["observe_readers"]
+
+
+async def observe_readers(kube: KubeReader, cluster: Manifest, wanted: int, now_s: float) -> ObservedReaders:
+    name, namespace = cluster["metadata"]["name"], cluster["metadata"]["namespace"]
+    stem, selector = workload_name(name), reader_selector(name) | everyone_labels(name)
+    listed = await kube.list(PODS, namespace, labels=selector, stem=stem)
+    if not (wanted or listed or (cluster.get("status") or {}).get("readers")):
+        return ObservedReaders()
+    workload = await kube.get(STATEFUL_SETS, namespace, stem)
+    by_name = {one["metadata"]["name"]: one for one in listed}
+    unlabelled = set()
+    for ordinal in range(min(max(wanted, workload["spec"]["replicas"] if workload else 0), MAX_READERS)):
+        pod_name = reader_name(name, ordinal)
+        # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
+        pod = None if pod_name in by_name else await kube.get(PODS, namespace, pod_name)
+        if pod is not None and _is_reader(pod, name):
+            by_name[pod_name] = pod
+            if not selector.items() <= (pod["metadata"].get("labels") or {}).items():
+                unlabelled.add(pod_name)
+    pods = filter(None, (pod_from(stem, one, now_s) for one in by_name.values()))
+    return ObservedReaders(
+        workload=workload,
+        pods={one.ordinal: replace(one, is_selected=one.name not in unlabelled) for one in pods},
+        refusals={
+            pod_name: (one["metadata"].get("annotations") or {}).get(ANNOTATION_REFUSAL, "")
+            for pod_name, one in by_name.items()
+        },
+    )
+
+
+def _is_reader(pod: Manifest, cluster: str) -> bool:
+    """A voter of the cluster `NAME-reader` has a reader's name, but another headless Service."""
+    return bool(pod["spec"].get("subdomain") == names.headless_name(cluster))
