@@ -14,7 +14,7 @@ from kvoperator.cluster.plan.decision import Context
 
 __all__ = ["Lane", "all_lanes"]
 
-_FOLDERS: Final = ("children", "certificates", "issuer", "follow", "auth", "backup")
+_FOLDERS: Final = ("children", "certificates", "issuer", "follow", "auth", "backup", "readers")
 """Each has a module `lane` that defines `LANE`."""
 
 _A = TypeVar("_A")
@@ -24,7 +24,8 @@ _A = TypeVar("_A")
 class Lane(Generic[_A]):
     """Work on a cluster that goes on while other lanes wait. It has its own type of actions.
 
-    Members, pods, volumes and the StatefulSet belong to the serial lane. No other lane may change them.
+    Voters and learners, their pods, volumes and StatefulSet belong to the serial lane. No other lane may
+    change them.
     """
 
     propose: Callable[[Context, KubeReader], Awaitable[Proposal[_A]]] | None = None
