@@ -161,3 +161,12 @@ async def test_users_and_the_last_snapshot_are_looked_at() -> None:
     messages = [one.message for one in problems(live, (user,), (succeeded, failed))]
     assert messages == ["KVUser shop: not ours", "KVSnapshot monday: no bucket"]
     assert problems(live, (), (failed, succeeded)) == []
+
+
+async def test_readers_are_counted_and_those_that_do_not_serve_are_named() -> None:
+    world = await settled(1, readers=2)
+    world.readers.lagging.add("demo-reader-1")
+    await turns(world, 3, seconds=600)
+    lines = list(lines_of(facts(readers=world.status()["readers"]), NOW_S))
+    assert "Readers    1/2 serve" in lines
+    assert "           demo-reader-1: it lags behind the voters, or can't reach them" in lines

@@ -388,6 +388,12 @@ class Administrator:
             follower.change(world, promote=self.random.choice(["Switch", "Switch", "Force", None]))
         return f"changes following: {kind}"
 
+    # -- readers ---------------------------------------------------------------
+
+    def _change_readers(self) -> str:
+        # Only the simulated controllers know the readers' pods.
+        return self.world.readers.disturb(self.world) if type(self.world.kube) is FakeKube else ""
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -427,6 +433,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "change TLS": lambda administrator: change_tls(administrator.world),
     "change backups": Administrator._change_backups,
     "change following": Administrator._change_following,
+    "change readers": Administrator._change_readers,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
@@ -439,7 +446,8 @@ async def spend_day(seed: int, steps: int = 300) -> None:
     Raises:
         InvariantError: a rule was broken, or the cluster neither recovers nor says how to help it.
     """
-    world = World(seed, replicas=3, spec={"follow": dict(FOLLOW)} if seed % 4 == 3 else None)
+    specs: dict[int, dict[str, Any]] = {1: {"readers": 2}, 3: {"follow": dict(FOLLOW)}}
+    world = World(seed, replicas=3, spec=specs.get(seed % 4))
     try:
         await _spend_day(world, steps)
     except (InvariantError, AssertionError) as error:
@@ -463,6 +471,7 @@ async def _spend_day(world: World, steps: int) -> None:
     await recover(administrator)
     for _ in range(30):
         problem = unmet_promise(world) or world.archiver.unmet_promise(world)
+        problem = problem or world.readers.unmet_promise(world)
         if not (problem := problem or world.follower.unmet_promise(world)):
             return
         world.now_s += 5

@@ -626,6 +626,19 @@ def _life_of_follower(*promotions: str) -> Callable[[FailpointWorld], Coroutine[
     return live_it
 
 
+async def _life_of_readers(world: FailpointWorld) -> None:
+    """Readers come, one loses its data, and they go. Each pod may join only once."""
+    for step in ("add", "wipe", "remove"):
+        if step == "wipe":
+            world.readers.disks.popitem()
+        elif step == "remove":
+            world.change_spec({"readers": 0})
+        await world.until_settled()
+        problem = world.readers.unmet_promise(world)
+        _require(not problem, problem)
+    _require(world.readers.joins == 4, f"readers joined {world.readers.joins} times")
+
+
 _MANAGED_AUTH: Final = {"auth": {"managed": True}}
 _FROM_SNAPSHOT: Final = {"bootstrap": {"restore": {"snapshotRef": {"name": SNAPSHOT}}}}
 _DELETE_VOLUMES: Final = {"storage": {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}}
@@ -803,6 +816,12 @@ OPERATIONS: Final = (
         replicas=1,
         spec={"follow": {**FOLLOW, "auth": {"secretName": SOURCE_LOGIN}}, **_MANAGED_AUTH},
         run=_life_of_follower("Force"),
+    ),
+    Operation(
+        name="readers: add 3, wipe one, remove all",
+        begin=_changed({"readers": 3}),
+        replicas=3,
+        run=_life_of_readers,
     ),
     Operation(name="take a snapshot", begin=_ask_for_snapshot, replicas=3, run=_take_snapshot),
     Operation(

@@ -220,10 +220,12 @@ class FakeKube:
         return self._objects.get((resource.plural, namespace, name))
 
     def all(self, resource: ResourceType, namespace: str) -> Iterator[Manifest]:
-        """Leaves out the pods of archiver and follower, because callers take every pod for a member's."""
+        """Leaves out the pods of archiver, follower and readers: callers take every pod for a voter's."""
         others = ("-archiver-0", "-follower-0")
         for plural, space, name in sorted(self._objects):
-            if (plural, space) == (resource.plural, namespace) and not name.endswith(others):
+            if (plural, space) == (resource.plural, namespace) and not (
+                name.endswith(others) or "-reader-" in name
+            ):
                 yield self._objects[plural, space, name]
 
     def put(self, resource: ResourceType, manifest: Manifest) -> Manifest:

@@ -123,8 +123,10 @@ class TlsWorld(World):
         pods = [one for one in self.kube.all(PODS, NAMESPACE) if one["metadata"]["uid"] in self.processes]
         if self.cluster is None or not pods:
             return
+        pods += self.readers.serving(self)
+        ids = self.readers.disks | {uid: one.member_id for uid, one in self.processes.items()}
         for pod in pods:
-            member = self.cluster.members.get(self.processes[pod["metadata"]["uid"]].member_id)
+            member = (self.cluster.members | self.cluster.readers).get(ids.get(pod["metadata"]["uid"]))
             for other in pods if member else ():
                 if member.peer_url.partition(":")[0] not in served(other, "peer"):
                     raise InvariantError(f"{other['metadata']['name']} can't use {member.peer_url}")

@@ -58,6 +58,7 @@ from kvtest.operator.accounts import Accounts, simulated_accounts
 from kvtest.operator.archiver import WORKLOAD, SimulatedArchiver
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOWER, SimulatedFollower
+from kvtest.operator.readers import READERS, SimulatedReaders
 
 __all__ = ["InvariantError", "OperatorCrashError", "World", "on_lost_node"]
 
@@ -119,6 +120,7 @@ class Cluster:
 
     id: int
     members: dict[int, Member] = field(default_factory=dict)
+    readers: dict[int, Member] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
     given_up: set[int] = field(default_factory=set)
     """Members that a recovery gave up. Unlike removed members, they don't know it."""
@@ -161,6 +163,7 @@ class World:
         self.accounts = Accounts()
         self.archiver = SimulatedArchiver()
         self.follower = SimulatedFollower()
+        self.readers = SimulatedReaders()
         self.disks: dict[str, Disk | None] = {}
         self.processes: dict[str, Process] = {}
         """The running members, by pod uid."""
@@ -334,7 +337,7 @@ class World:
         return sum(one in healthy for one in voters) >= len(voters) // 2 + 1
 
     def _check_write(self, verb: str, plural: str, obj: Manifest | None) -> None:
-        if (obj or {}).get("metadata", {}).get("name", "").startswith((WORKLOAD, FOLLOWER)):
+        if (obj or {}).get("metadata", {}).get("name", "").startswith((WORKLOAD, FOLLOWER, READERS)):
             return
         if verb == "delete" and plural == "persistentvolumeclaims" and obj is not None:
             self._check_volume(obj, "is deleted")
@@ -565,6 +568,7 @@ class World:
         self.cluster.members = {disk.member_id: self.cluster.members.get(disk.member_id, member)}
         self.cluster.given_up = (self.cluster.given_up | others) - {disk.member_id}
         self.cluster.committed = disk.match
+        self.cluster.readers.clear()
 
     def _run(self, pod: Manifest, member_id: int, claim_uid: str) -> None:
         for other in self.processes.values():
@@ -920,6 +924,7 @@ class World:
         self.elect()
         self.archiver.run(self)
         self.follower.run(self)
+        self.readers.run(self)
 
     async def step(self) -> None:
         """Do one random thing."""
@@ -1050,6 +1055,10 @@ class FakeMembers:
                     )
                     for one in cluster.members.values()
                 ),
+                readers=tuple(
+                    MemberView(id=MemberId(one.id), name=one.name, peer_urls=(one.peer_url,), is_learner=True)
+                    for one in cluster.readers.values()
+                ),
             )
         return MemberReport(membership=membership, statuses=statuses)
 
@@ -1076,6 +1085,18 @@ class FakeMembers:
         world._maybe_fail("member", is_after=True)
         return MemberId(member_id)
 
+    async def add_reader(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
+        world = self._world
+        if world.readers.refusal is not None:
+            raise world.readers.refusal
+        cluster = self._agree(endpoints, f"add reader {peer_url}")
+        if any(one.peer_url == peer_url for one in (cluster.members | cluster.readers).values()):
+            raise MemberError("peer URL exists")
+        member = Member(id=next(world._ids), peer_url=peer_url, is_learner=True)
+        cluster.readers[member.id] = member
+        world._maybe_fail("member", is_after=True)
+        return MemberId(member.id)
+
     async def promote(self, endpoints: Sequence[str], member_id: MemberId) -> None:
         world = self._world
         cluster = self._agree(endpoints, f"promote {member_id:x}")
@@ -1094,6 +1115,13 @@ class FakeMembers:
     async def remove(self, endpoints: Sequence[str], member_id: MemberId) -> None:
         world = self._world
         cluster = self._agree(endpoints, f"remove {member_id:x}")
+        if cluster.readers.pop(member_id, None) is not None:
+            serving = (
+                world.readers.disks.get(pod["metadata"]["uid"]) for pod in world.readers.serving(world)
+            )
+            world._require(member_id not in serving, f"reader {member_id:x} is removed while it has clients")
+            world._maybe_fail("member", is_after=True)
+            return
         member = cluster.members.get(member_id)
         if member is None:
             raise MemberError("member not found")
@@ -1108,11 +1136,12 @@ class FakeMembers:
     async def update(self, endpoints: Sequence[str], member_id: MemberId, peer_url: str) -> None:
         world = self._world
         cluster = self._agree(endpoints, f"update member {member_id:x}: {peer_url}")
-        if member_id not in cluster.members:
+        everyone = cluster.members | cluster.readers
+        if member_id not in everyone:
             raise MemberError("member not found")
-        if any(one.peer_url == peer_url for one in cluster.members.values()):
+        if any(one.peer_url == peer_url for one in everyone.values()):
             raise MemberError("peer URL exists")
-        cluster.members[member_id].peer_url = peer_url
+        everyone[member_id].peer_url = peer_url
         world._maybe_fail("member", is_after=True)
 
     async def move_leader(self, endpoints: Sequence[str], target_id: MemberId) -> None:
