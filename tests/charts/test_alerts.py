@@ -131,6 +131,7 @@ FAULTS = {
     "KVClusterDiskStalled/demo-0": first("kvnode_disk_stalled", "1"),
     "KVClusterCertificateInvalid": condition("CertificatesValid", "False", "1"),
     "KVClusterCertificateExpiring": condition("CertificatesFresh", "False", "1"),
+    "KVClusterReadersNotReady": condition("ReadersReady", "False", "1"),
     "KVClusterBackupFailing": condition("BackupReady", "False", "1"),
     "KVClusterBackupMissing": operator("cluster_backup_next_seconds", "-3601"),
     "KVClusterBackupLagging": operator("cluster_backup_lag_seconds", "901+60x70"),

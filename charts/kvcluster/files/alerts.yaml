@@ -17,7 +17,7 @@ groups:
           summary: A cluster has no quorum.
           description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} accepts no writes, or the operator can't reach it."
       - alert: KVClusterNoLeader
-        expr: max by (namespace, kvcluster) (etcd_server_has_leader{job="kvnode"}) == 0
+        expr: max by (namespace, kvcluster) (etcd_server_has_leader{job="kvnode", reader=""}) == 0
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -50,6 +50,16 @@ groups:
         annotations:
           summary: An upgrade doesn't finish.
           description: "The upgrade of {{ $labels.namespace }}/{{ $labels.kvcluster }} waits, was refused or was rolled back."
+      - alert: KVClusterReadersNotReady
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="ReadersReady", status="False"}[2m])) == 1
+          unless
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition=~"Hibernated|Paused", status="True"}[2m])) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Readers don't serve.
+          description: "A reader of {{ $labels.namespace }}/{{ $labels.kvcluster }} is down, lags or can't be added."
       # The limit leaves room for a rolling restart.
       - alert: KVClusterLeaderChanges
         expr: max by (namespace, kvcluster) (increase(etcd_server_leader_changes_seen_total{job="kvnode"}[15m])) > 5
@@ -101,7 +111,7 @@ groups:
         expr: |-
           max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", alarm_type="NOSPACE"}) == 1
           or
-          count by (namespace, kvcluster) (kvnode_disk_free_bytes{job="kvnode"} < kvnode_disk_reserve_bytes{job="kvnode"})
+          count by (namespace, kvcluster) (kvnode_disk_free_bytes{job="kvnode", reader=""} < kvnode_disk_reserve_bytes{job="kvnode"})
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -208,7 +218,7 @@ groups:
       # A member's lag starts at 0 when it restarts, so take the largest. Other alerts cover a member without a leader.
       - alert: KVClusterStandbyLagging
         expr: |-
-          max by (namespace, kvcluster) (kvnode_follow_lag_seconds{job="kvnode"} and kvnode_follow_filling{job="kvnode"} == 0 and etcd_server_has_leader{job="kvnode"} == 1) > 30
+          max by (namespace, kvcluster) (kvnode_follow_lag_seconds{job="kvnode", reader=""} and kvnode_follow_filling{job="kvnode"} == 0 and etcd_server_has_leader{job="kvnode"} == 1) > 30
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -222,7 +232,7 @@ groups:
         expr: |-
           max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_ready_replicas{job="kvoperator"}[2m])) > 0
           unless
-          sum by (namespace, kvcluster) (up{job="kvnode"}) >= max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_ready_replicas{job="kvoperator"}[2m]))
+          sum by (namespace, kvcluster) (up{job="kvnode", reader=""}) >= max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_ready_replicas{job="kvoperator"}[2m]))
         for: 15m
         labels: {severity: warning}
         annotations:

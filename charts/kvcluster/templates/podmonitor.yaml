@@ -50,8 +50,9 @@ spec:
     {{- end }}
   selector:
     matchLabels:
-      app.kubernetes.io/name: kvcluster
       app.kubernetes.io/component: member
+    matchExpressions:
+      - {key: app.kubernetes.io/name, operator: In, values: [kvcluster, kvcluster-reader]}
   podMetricsEndpoints:
     # This port has no TLS, even if the cluster has.
     - port: metrics
@@ -61,4 +62,6 @@ spec:
       relabelings:
         - {action: replace, targetLabel: job, replacement: "{{ include "kvcluster.job" . }}-kvnode"}
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_label_kvcluster_dev_cluster], targetLabel: kvcluster}
+        # Only readers get this label, so that the series of voters stay as they are.
+        - {action: replace, sourceLabels: [__meta_kubernetes_pod_label_kvcluster_dev_role], regex: reader, targetLabel: reader, replacement: "true"}
 {{- end }}

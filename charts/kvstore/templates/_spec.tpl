@@ -28,6 +28,7 @@
 
 {{- $spec := include "kvstore.filled" (dict
   "replicas" $values.replicaCount
+  "readers" $values.readers
   "antiAffinity" (ternary "Required" "" (eq (toString $values.podAntiAffinityPreset) "hard"))
   "storage" $storage
   "auth" $auth
