@@ -66,7 +66,7 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 nightly: $(VENV)/.installed ## run every test at full size and the long hunts, and go on after a failure; takes hours; needs root and Go
 	tests/kube/kube build
 	tests/kube/kube build cert-manager
-	KVTEST_THOROUGH=1 $(MAKE) --jobs 1 --keep-going MARKS= \
+	KVTEST_THOROUGH=1 $(MAKE) --jobs 1 --keep-going MARKS= READERS=$(if $(FORMER),0,2) \
 	  test patched mutants sim requests fuzz failpoints administrator chaos moves e2e fire fresh
 
 patched: compiled ## run the core's tests on the compiled modules, even those that patch
@@ -135,9 +135,11 @@ clusters: $(VENV)/.installed ## measure an operator that runs 300 clusters with 
 
 MINUTES ?= 10
 MEMBERS ?= 3
-chaos: compiled $(VENV)/.tools ## inject faults into real members; MINUTES=10, MEMBERS=5, SEED=1, FORMER=checkout to upgrade from; needs root and Go
+READERS ?= 0
+chaos: compiled $(VENV)/.tools ## inject faults into real members; MINUTES=10, MEMBERS=5, READERS=2, SEED=1, FORMER=checkout to upgrade from; needs root and Go
 	@tests/need $@ go iptables ip tc unshare
-	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.chaos --minutes $(MINUTES) --members $(MEMBERS) $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
+	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.chaos --minutes $(MINUTES) --members $(MEMBERS) --readers $(READERS) \
+	  $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
 
 moves: compiled ## move from etcd under the load of `make chaos`, and let a standby take over; MINUTES=10 each, ONLY=smooth, kills or standby; needs Go
 	@tests/need $@ go
@@ -151,7 +153,7 @@ fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernete
 	E2E_TESTS=tests/e2e/fire tests/e2e/run
 
 bench: ## compare the speed with etcd's, at small sizes; BENCH=full: up to 1,000,000 keys, in well over an hour
-	$(MAKE) -j1 --keep-going bench-rows bench-cores bench-growth bench-backups bench-files
+	$(MAKE) -j1 --keep-going bench-rows bench-cores bench-readers bench-growth bench-backups bench-files
 
 TLS ?= also
 ROUNDS ?= $(if $(filter full,$(BENCH)),3,1)
@@ -160,6 +162,9 @@ bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with 
 
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
+
+bench-readers: compiled ## measure what readers gain and cost, and calculate a sizing table; the gain needs root
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/readers.py
 
 bench-loss: bench-tools ## measure how long writes pause with one member down and 10 % packet loss; FORMER=checkout to measure too; needs root
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/packet_loss.py $(if $(FORMER),--checkout $(FORMER))
