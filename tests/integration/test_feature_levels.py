@@ -34,8 +34,8 @@ def level_of(member: MemberProcess) -> int:
 async def compact(member: MemberProcess) -> str:
     """Return the error, or "done"."""
     async with Client(member.client_url, timeout_s=30.0) as client:
-        await client.put("key", "value")
         try:
+            await client.put("key", "value")
             await client.compact((await client.range("key")).header.revision)
         except KvClientError as error:
             return str(error)

@@ -31,9 +31,10 @@ async def test_heartbeats_overtake_entries_until_a_ping_is_stuck(monkeypatch: py
 
     # A new main connection pings at the shorter interval.
     monkeypatch.setattr(link, "PING_INTERVAL_S", 0.2)
+    former = to_two._control
     main.abort()
     await until(lambda: main not in inbound and one.stats.peer(2).disconnects > 0)
-    await until(lambda: to_two._control is not None)
+    await until(lambda: to_two._control not in (None, former))
     [main] = (each for each, state in inbound.items() if state.hello and state.hello.purpose is Purpose.RAFT)
     main.transport.pause_reading()
     await until(lambda: to_two._control is None)
