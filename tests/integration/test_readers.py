@@ -1,7 +1,9 @@
 """Readers as real processes. Most tests share one voter and one reader."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Callable, Iterator
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -20,6 +22,11 @@ TIMEOUT_S = 30.0
 
 def metric(member: MemberProcess, name: str) -> float:
     return float(member.http_get("/metrics")[1].split(f"\n{name} ")[1].split()[0])
+
+
+def failed_copies(leader: MemberProcess) -> list[datetime]:
+    found = re.findall(r'"ts":"([^"]+)".*snapshot for peer \w+ failed', leader.log_text)
+    return [datetime.fromisoformat(each) for each in found]
 
 
 def unused_url() -> str:
@@ -127,9 +134,15 @@ async def test_a_reader_without_space_stops_only_its_own_clients_and_can_continu
         Client(full.client_url, timeout_s=TIMEOUT_S) as reader,
     ):
         await voter.cluster.add_reader([full.peer_url])
+        full.flags["disk-reserve-bytes"] = str(2**60)
         full.start()
+        wait_until(lambda: len(failed_copies(members[0])) >= 3, what="the reader refuses three copies")
+        first, _, third = failed_copies(members[0])[:3]
+        assert (third - first).total_seconds() > 1, "the leader must pause before it tries again"
+        full.flags["disk-reserve-bytes"] = "0"
+        full.restart()
         full.wait_ready()
-        full.flags["disk-reserve-bytes"] = str(2**60)  # only now, or it would refuse the first snapshot
+        full.flags["disk-reserve-bytes"] = str(2**60)
         full.restart(is_clean=True)
         wait_until(lambda: "less than the reserve" in full.log_text, what="the reader warns of its disk")
         with pytest.raises(NoSpaceError):

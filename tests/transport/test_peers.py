@@ -198,6 +198,17 @@ async def test_the_receiver_gives_up_a_snapshot_whose_sender_is_silent(
     assert not two.messages
 
 
+async def test_the_sender_gives_up_a_snapshot_whose_receiver_is_frozen(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, peers_one, two, _, _ = pair
+    monkeypatch.setattr(peers, "SNAPSHOT_STALL_S", 0.1)
+    monkeypatch.setattr(two, "receive_snapshot", lambda *_: asyncio.Event().wait())
+    message = InstallSnapshot(MemberId(1), MemberId(2), 2, SnapshotMetadata(10, 2, ConfState()))
+    with pytest.raises(ConnectionError, match=r"stopped responding|was lost"):  # the kernel may be first
+        await peers_one.send_snapshot(message, chunks_of(*[bytes(2**20)] * 200))
+
+
 async def test_a_snapshot_goes_to_the_url_that_works(pair: Pair) -> None:
     _, peers_one, two, _, url_two = pair
     with socket.socket() as unused:

@@ -40,6 +40,10 @@ __all__ = ["Peers", "TcpNetwork", "ask_cluster"]
 #: whole state, so it may take another second for every SNAPSHOT_BYTES_PER_S bytes.
 SNAPSHOT_DONE_TIMEOUT_S = 60.0
 SNAPSHOT_BYTES_PER_S = 10 << 20
+#: A sender reads no further chunk while this many bytes wait for the network.
+SNAPSHOT_BUFFER_BYTES = 4 << 20
+#: It gives up after waiting this long, because other readers may wait behind a frozen receiver.
+SNAPSHOT_STALL_S = 120.0
 
 #: How long to wait for a removed member's answers to earlier calls.  If it leads and was asked for its own
 #: removal, this member learns of the removal before it gets the answer.
@@ -224,15 +228,20 @@ class Peers:
         except (RefusedError, TimeoutError) as error:
             raise ConnectionError(str(error)) from error
         try:
+            connection.transport.set_write_buffer_limits(high=SNAPSHOT_BUFFER_BYTES)
             _write(connection, stats, FrameType.SNAPSHOT_BEGIN, encode_message(message))
             size_bytes = 0
             async for chunk in chunks:
-                await connection.drained()
+                async with asyncio.timeout(SNAPSHOT_STALL_S):
+                    await connection.drained()
                 _write(connection, stats, FrameType.SNAPSHOT_CHUNK, chunk)
                 size_bytes += len(chunk)
             _write(connection, stats, FrameType.SNAPSHOT_END, b"")
             async with asyncio.timeout(SNAPSHOT_DONE_TIMEOUT_S + size_bytes / SNAPSHOT_BYTES_PER_S):
                 refusal = await answer.body
+        except TimeoutError:
+            connection.abort()  # closing would keep the buffer until the receiver reads it
+            raise ConnectionError("the receiver has stopped responding") from None
         finally:
             connection.close()
             answer.body.cancel()

@@ -19,6 +19,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.etcd_files.exporting import export
 from kvnode.etcd_files.pages import newest_meta
 from kvnode.raft.messages import InstallSnapshot
+from kvnode.raft.progress import ProgressState
 from kvnode.raft.types import Index, MemberId, SnapshotMetadata, Term
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.reactions import StagedState
@@ -29,6 +30,7 @@ from kvnode.server.polling import wait_until
 from kvnode.server.ports import PeerTransport
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk import free_and_reserve_bytes
+from kvnode.server.upkeep.reader_snapshots import ReaderSnapshots
 from kvnode.storage.data_dir import DataDirectory, Identity
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import StorageError, StorageFullError
@@ -84,6 +86,7 @@ class Snapshots:
         self._loop = asyncio.get_running_loop()
         self._sending: dict[int, asyncio.Task[None]] = {}
         self._sent_index: dict[int, Index] = {}
+        self._for_readers = ReaderSnapshots()
         self._receiving = asyncio.Lock()
         #: The transfers that hold this lock or wait for it, each with its sender's term.
         self._transfers: dict[asyncio.Timeout, Term] = {}
@@ -184,6 +187,23 @@ class Snapshots:
         return self._sent_index.get(member_id, 0)
 
     async def _send(self, message: InstallSnapshot) -> None:
+        if self._state.applier.membership.is_reader(message.to_id):
+            is_sent = await self._for_readers.in_turn(message.to_id, partial(self._try_if_needed, message))
+        else:
+            is_sent = await self._try(message)
+        self._consensus.node.report_snapshot(message.to_id, is_sent)
+        self._consensus.wake()
+
+    async def _try_if_needed(self, message: InstallSnapshot) -> bool:
+        """While a reader waited for its turn, it may have been removed, or the term may have ended."""
+        status = self._consensus.node.status()
+        progress = status.progress.get(message.to_id)
+        if status.term != message.term or progress is None or progress.state is not ProgressState.SNAPSHOT:
+            return False
+        return await self._try(message)
+
+    async def _try(self, message: InstallSnapshot) -> bool:
+        """Send the state once.  Return whether it has arrived."""
         begun_s = self._loop.time()
         peer = self._stats.peer(message.to_id)
         peer.snapshots_sending += 1
@@ -201,8 +221,7 @@ class Snapshots:
             log.info("sent snapshot at index %d to peer %x in %.3f s", index, message.to_id, took_s)
         finally:
             peer.snapshots_sending -= 1
-        self._consensus.node.report_snapshot(message.to_id, is_sent)
-        self._consensus.wake()
+        return is_sent
 
     async def _stream_to_peer(self, message: InstallSnapshot) -> Index:
         """Send the current state, which is newer than the one that the core asked for.  Returns its index."""

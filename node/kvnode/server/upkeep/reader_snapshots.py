@@ -1,0 +1,36 @@
+"""Limits what copies of the state for readers cost the leader.
+
+There may be many readers, and they often need a copy at the same time.  Voters and learners never wait here,
+because the quorum may depend on them.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+__all__ = ["ReaderSnapshots"]
+
+#: Copies that are sent at a time.  With only one, a slow reader would hold up all others.
+MAX_SENDING = 2
+#: The pause after a failed copy doubles from the first value to the second.  A reader whose disk is too small
+#: would otherwise have the leader read its state without end.
+FIRST_PAUSE_S = 0.5
+MAX_PAUSE_S = 15.0
+
+
+class ReaderSnapshots:
+    """Lets the copies for readers take turns."""
+
+    def __init__(self) -> None:
+        self._turns = asyncio.Semaphore(MAX_SENDING)
+        #: By reader whose last copy has failed: the pause before its next one.
+        self._pauses_s: dict[int, float] = {}
+
+    async def in_turn(self, reader_id: int, send: Callable[[], Awaitable[bool]]) -> bool:
+        """Wait for the reader's turn, then call ``send``.  Both return whether the copy has arrived."""
+        pause_s = self._pauses_s.pop(reader_id, 0.0)
+        await asyncio.sleep(pause_s)
+        async with self._turns:
+            is_sent = await send()
+        if not is_sent:
+            self._pauses_s[reader_id] = min(max(2 * pause_s, FIRST_PAUSE_S), MAX_PAUSE_S)
+        return is_sent
