@@ -307,6 +307,9 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         "livenessProbe": _probe("/livez", period_s=10, failures=6),
     }
     container["env"].extend(tls.tls_env(inputs.transport))
+    if spec.readers and inputs.initial_state == STATE_NEW:
+        # A new cluster has no upgrade to roll back, so its readers need not wait even if clients write first.
+        container["env"].append({"name": "ETCD_FEATURE_LEVEL_DELAY", "value": "0s"})
     if inputs.forced_member:
         # Not as a flag, because members of version 0.1.0 would refuse to start.
         container["env"].append(
