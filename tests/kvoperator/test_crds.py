@@ -372,6 +372,7 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
             "Available",
             "Status",
             "Progressing",
+            "Readers",
             "Age",
         ],
         "kvusers.kvcluster.dev": ["Cluster", "Secret", "Ready", "Status", "Message", "Age"],

@@ -189,3 +189,9 @@ async def test_no_reader_starts_if_the_certificate_lists_only_the_voters() -> No
     await until(world, lambda: world.condition("Ready").get("reason") == "ReadersNotInCertificate")
     assert "Add the name *.demo-peers.apps.svc" in world.condition("Ready")["message"]
     assert not world.readers.pods(world)
+
+
+async def test_only_the_first_pod_of_a_cluster_that_begins_with_readers_skips_the_delay() -> None:
+    world = await started()
+    pods = [*world.kube.all(PODS, NAMESPACE), *world.readers.pods(world)]
+    assert [pod["metadata"]["name"] for pod in pods if "FEATURE_LEVEL_DELAY" in str(pod)] == ["demo-0"]
