@@ -15,6 +15,8 @@ _VALUE = b"v" * 256
 _LEASE = b"l" * 400
 #: The keys that puts and updates write in turn.
 KEY_COUNT = 2000
+#: A stream's queue has 128 places. With more watches, one put would make some of them fall behind.
+_WATCHES_PER_STREAM = 100
 _TIMEOUT_S = 30.0
 _GET = pb.RangeRequest(key=b"key-0").SerializeToString()
 
@@ -122,9 +124,9 @@ class FanOut:
 
     async def watch(self, connections: Sequence[Connection], count: int) -> None:
         """Spread ``count`` watches over the connections."""
-        each = count // len(connections)
-        self._watches = each * len(connections)
-        await asyncio.gather(*(watch(one, each, self._received, self._key) for one in connections))
+        streams = [*connections] * (count // _WATCHES_PER_STREAM // len(connections))
+        self._watches = _WATCHES_PER_STREAM * len(streams)
+        await asyncio.gather(*(watch(one, _WATCHES_PER_STREAM, self._received, self._key) for one in streams))
 
     async def run(self, writer: Connection, duration_s: float) -> None:
         request = pb.PutRequest(key=self._key, value=_VALUE).SerializeToString()
