@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import itertools
 import math
 import random
 import ssl
@@ -30,6 +31,7 @@ from sweeps import (
     call,
     compact,
     connected,
+    fill,
     key_of,
     leader_of,
     prefixed,
@@ -113,32 +115,58 @@ async def objects(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator
 
 
 async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """One member, and a client that lists and decodes x objects of 10 kB in three ways."""
+    """One member, and a client that lists x objects of 5 kB in several ways.
+
+    An undecoded stream shows the server's pace. At the end, all objects are written again in random order.
+    """
     everything = pb.RangeRequest(**EVERYTHING)
 
     async def read_at_once() -> None:
         pb.RangeResponse.FromString(await call(client, KV + "Range", everything))
 
-    async def read_as_stream() -> None:
-        await read_stream(client, KV + "RangeStream", everything, pb.RangeStreamResponse.FromString)
+    async def read_unpredictable_pages() -> None:
+        """A member reads ahead only for a request with the same limit as the last one."""
+        request, limits = pb.RangeRequest(**EVERYTHING, limit=500), itertools.cycle((499, 501))
+        while (page := pb.RangeResponse.FromString(await call(client, KV + "Range", request))).more:
+            request.key, request.limit = page.kvs[-1].key + b"\0", next(limits)
+            request.revision = request.revision or page.header.revision
+
+    def put_shuffled(number: int) -> bytes:
+        return _put_object(order[number], 5000)
 
     with running_cluster(command, 1, directory) as cluster:
         await until_ready(cluster)
         async with connected(cluster.endpoints[0]) as [client]:
+            stream = functools.partial(read_stream, client, KV + "RangeStream", everything)
             for count in sizes.lists:
-                await _store([client], 0, count, 10_000)
-                figures = {}
-                for name, read in (
-                    ("pages_ms", functools.partial(read_pages, client, count)),
-                    ("one_answer_ms", read_at_once),
-                    ("stream_ms", read_as_stream),
-                ):
-                    try:
-                        figures[name] = await _median_s(read, 9) * 1e3
-                    except LoadError as error:
-                        if "unknown method" not in str(error):  # etcd 3.6 has no RangeStream
-                            raise
+                await _store([client], 0, count, 5000)
+                reads: dict[str, Callable[[], Awaitable[None]]] = {
+                    "pages_ms": functools.partial(read_pages, client, count),
+                    "pages_without_read_ahead_ms": read_unpredictable_pages,
+                    "one_answer_ms": read_at_once,
+                    "stream_ms": functools.partial(stream, pb.RangeStreamResponse.FromString),
+                    "undecoded_stream_ms": stream,
+                }
+                figures = {name: await _median_s(read, 7) * 1e3 for name, read in reads.items()}
+                order = random.Random(6).sample(range(count), count)
+                await closed_loop([client], KV + "Put", put_shuffled, clients=16, total=count, timeout_s=3600)
+                for name in ("one_answer_ms", "undecoded_stream_ms"):
+                    figures[f"shuffled_{name}"] = await _median_s(reads[name], 7) * 1e3
                 yield count, figures
+
+
+async def listed_keys(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """One member with x keys and values of 256 bytes. Measures what each costs in a stream of all."""
+    everything, stored = pb.RangeRequest(**EVERYTHING), 0
+    with running_cluster(command, 1, directory) as cluster:
+        await until_ready(cluster)
+        async with connected(cluster.endpoints[0]) as [client]:
+            for count in sizes.listed_keys:
+                await fill([client], stored, count)
+                stored, rounds, cpu_s = count, max(3, min(30, 1_000_000 // count)), cluster.cpu_s()
+                took_s = await _median_s(lambda: read_stream(client, KV + "RangeStream", everything), rounds)
+                cpu_s = (cluster.cpu_s() - cpu_s) / rounds
+                yield count, {"us_per_key": took_s / count * 1e6, "cpu_us_per_key": cpu_s / count * 1e6}
 
 
 async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:

@@ -82,22 +82,33 @@ def _alone() -> Iterator[None]:
         yield
 
 
-def _build_all() -> None:
-    go = _go_environment()
-    if not (layout.BIN / "kube-apiserver").exists():
-        _compile_kubernetes(go)
-    _build_etcd()
-    if not (layout.BIN / "etcd37").exists():
+def _build_etcd37() -> None:
+    program = layout.BIN / "etcd37"
+    if not program.exists():
         say("compiling etcd 3.7")
         run(
             "go",
             "build",
             "-o",
-            layout.BIN / "etcd37",
+            program,
             ETCD_PROGRAMS[0],
             cwd=layout.SOURCES / "etcd37",
-            env=go,
+            env=_go_environment(),
         )
+
+
+def build_etcd37() -> None:
+    """Build the server of etcd 3.7, which needs nothing but Go."""
+    with _alone():
+        _build_etcd37()
+
+
+def _build_all() -> None:
+    go = _go_environment()
+    if not (layout.BIN / "kube-apiserver").exists():
+        _compile_kubernetes(go)
+    _build_etcd()
+    _build_etcd37()
     for name, module in layout.GO_PROGRAMS.items():
         if not (layout.BIN / name).exists():
             say(f"compiling {name}")

@@ -2,6 +2,7 @@
 
     kube packages            print the Debian packages that the lab needs and the machine lacks
     kube build [etcd]        compile the control plane, etcd, helm, CoreDNS from Go modules; or etcd alone
+    kube build etcd37        compile only the server of etcd 3.7
     kube build cert-manager  compile cert-manager's controllers, which only a nightly test needs
     kube up [--nodes N] [--etcd-command CMD --etcd-members N] [--compaction-interval D]
                              boot it and wait until every node is Ready; CMD stands in
@@ -36,7 +37,7 @@ import sys
 from pathlib import Path
 
 from kubelab import addons, control_plane, images, keys, layout, network, nodes, shell
-from kubelab.binaries import build, build_cert_manager, build_etcd, missing_packages
+from kubelab.binaries import build, build_cert_manager, build_etcd, build_etcd37, missing_packages
 from kubelab.shell import LabError, say
 
 
@@ -128,8 +129,8 @@ def _parser() -> argparse.ArgumentParser:
     commands.add_parser("packages").set_defaults(run=lambda _: print(*missing_packages()))
 
     command = commands.add_parser("build")
-    command.add_argument("only", nargs="?", choices=["etcd", "cert-manager"])
-    builds = {None: build, "etcd": build_etcd, "cert-manager": build_cert_manager}
+    command.add_argument("only", nargs="?", choices=["etcd", "etcd37", "cert-manager"])
+    builds = {None: build, "etcd": build_etcd, "etcd37": build_etcd37, "cert-manager": build_cert_manager}
     command.set_defaults(run=lambda arguments: builds[arguments.only]())
 
     command = commands.add_parser("up")
