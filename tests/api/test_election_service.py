@@ -7,9 +7,7 @@ from typing import Any
 import grpc
 import pytest
 from grpc import aio
-from kvnode.api.services import long_ranges
 from kvnode.base.turn import Turn
-from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.election_pb2 import (
     CampaignRequest,
@@ -22,8 +20,8 @@ from kvnode.pb.election_pb2 import (
     ResignRequest,
     ResignResponse,
 )
-from kvnode.read import long_range
-from kvnode.read.long_range import LongRange
+from kvnode.read import range_read
+from kvtest.members.reading import before_each_step
 from kvtest.members.served_member import ServedMember, until
 
 SERVICE = "/v3electionpb.Election/"
@@ -286,22 +284,13 @@ async def test_the_leader_among_many_keys_is_found_in_steps(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The name may be the beginning of all keys: finding the oldest of 150,000 at once took 1.4 s."""
-    monkeypatch.setattr(long_range, "LONG_PAIRS", 20)
-    monkeypatch.setattr(long_range, "SLICE_KEYS", 5)
+    monkeypatch.setattr(range_read, "STEP_KEYS", 5)
     for number in range(50, 0, -1):
         await served.put(b"/%02d" % number)
-    steps = 0
-
-    class Counted(LongRange):
-        def step(self, store: Store) -> bool:
-            nonlocal steps
-            steps += 1
-            return super().step(store)
-
-    monkeypatch.setattr(long_ranges, "LongRange", Counted)
+    steps = before_each_step(monkeypatch)
     found = await served.client.call(SERVICE + "Leader", LeaderRequest(), LeaderResponse)
     assert (found.kv.key, found.header.revision) == (b"/50", 51)
-    assert steps >= 10
+    assert len(steps) >= 10
 
 
 async def test_many_observers_look_for_the_leader_in_several_turns(

@@ -2,8 +2,9 @@
 
 import asyncio
 import threading
+import weakref
 from collections.abc import Callable
-from unittest.mock import AsyncMock
+from itertools import repeat
 
 import pytest
 from google.protobuf.message import Message
@@ -11,13 +12,15 @@ from grpc import StatusCode
 from grpc.aio import AioRpcError
 from kvnode.api.services import long_ranges, read_ahead
 from kvnode.apply.commands import CommandKind
+from kvnode.base.scheduler import Scheduler
+from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.read import long_range, txn
-from kvnode.read.long_range import LongRange
-from kvnode.read.long_txn import LongTxn
-from kvnode.read.range_read import execute_range
+from kvnode.read import range_read
+from kvnode.read.range_read import RangeRead, execute_range
+from kvnode.read.txn import TxnRead
 from kvtest.members.memory_engine import MemoryEngine
+from kvtest.members.reading import before_each_step
 from kvtest.members.served_member import DEADLINE_S, ServedMember
 from kvtest.workload import eventually
 
@@ -28,24 +31,39 @@ PAGE = 25
 
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_range, "LONG_PAIRS", 20)
-    monkeypatch.setattr(long_range, "SLICE_KEYS", 5)
-    monkeypatch.setattr(long_range, "SLICE_PAIRS", 5)
+    monkeypatch.setattr(range_read, "STEP_KEYS", 5)
 
 
 def after_the_first_slice(monkeypatch: pytest.MonkeyPatch, work: Callable[[], object]) -> None:
     """Call ``work`` once in the middle of a long range."""
-    steps = 0
+    before_each_step(monkeypatch, lambda step: step == 2 and work())
 
-    class Interrupted(LongRange):
-        def step(self, store: Store) -> bool:
-            nonlocal steps
-            steps += 1
-            if steps == 2:
-                work()
-            return super().step(store)
 
-    monkeypatch.setattr(long_ranges, "LongRange", Interrupted)
+def make_uncached(monkeypatch: pytest.MonkeyPatch, is_uncached: Callable[[int], bool]) -> None:
+    records = Store.records
+
+    def cached(store: Store, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
+        cold = (at for at, packed in enumerate(versions) if at >= blocking_reads and is_uncached(packed))
+        return records(store, versions[: next(cold, len(versions))], room_bytes, blocking_reads)
+
+    monkeypatch.setattr(Store, "records", cached)
+
+
+async def begin_endless_txn(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, size_bytes: int = 0
+) -> asyncio.Future[object]:
+    has_begun = asyncio.Event()
+
+    def never_end(read: TxnRead) -> object:
+        read.size_bytes = size_bytes
+        has_begun.set()
+        return repeat(None)
+
+    monkeypatch.setattr(TxnRead, "steps", never_end)
+    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}] * 5)
+    endless = asyncio.ensure_future(served.client.kv("KV/Txn", request))
+    await has_begun.wait()
+    return endless
 
 
 def propose(served: ServedMember, kind: CommandKind, request: Message) -> None:
@@ -64,14 +82,28 @@ async def fill(served: ServedMember) -> None:
 def record_reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Return a list that gets the revision of each record that a long range reads."""
     reads: list[int] = []
-    cached_record = Store.cached_record
+    records = Store.records
 
-    def recorded(store: Store, packed: int) -> bytes | None:
-        reads.append(packed)
-        return cached_record(store, packed)
+    def recorded(store: Store, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
+        found = records(store, versions, room_bytes, blocking_reads)
+        reads.extend(versions[: len(found)])
+        return found
 
-    monkeypatch.setattr(Store, "cached_record", recorded)
+    monkeypatch.setattr(Store, "records", recorded)
     return reads
+
+
+def record_held_bytes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return a list that gets the memory of all ranges that still exist, before each step."""
+    held: list[int] = []
+    alive: weakref.WeakSet[RangeRead] = weakref.WeakSet()
+
+    def measure(_: int) -> None:
+        alive.add(reads.pop())
+        held.append(sum(read.held_bytes for read in alive))
+
+    reads = before_each_step(monkeypatch, measure)
+    return held
 
 
 async def read_first_page(served: ServedMember, monkeypatch: pytest.MonkeyPatch) -> pb.RangeRequest:
@@ -98,20 +130,12 @@ async def test_a_txn_of_many_ranges_runs_in_steps(
 ) -> None:
     """Otherwise 128 ranges over all keys would be read without a pause."""
     await fill(served)
-    steps = 0
-
-    class Counted(LongTxn):
-        def step(self, store: Store) -> bool:
-            nonlocal steps
-            steps += 1
-            return super().step(store)
-
-    monkeypatch.setattr(long_ranges, "LongTxn", Counted)
+    steps = before_each_step(monkeypatch, kind=TxnRead)
     request = pb.TxnRequest(success=[pb.RequestOp(request_range=EVERYTHING)] * 128)
     answer = await served.client.kv("KV/Txn", request)
     assert answer.header.revision == KEYS + 1
     assert [each.response_range.count for each in answer.responses] == [KEYS] * 128
-    assert steps >= 128 * KEYS // 5
+    assert len(steps) >= 128 * (KEYS // 5 - 1)
 
 
 async def test_many_long_ranges_at_once_are_all_answered(served: ServedMember) -> None:
@@ -120,100 +144,35 @@ async def test_many_long_ranges_at_once_are_all_answered(served: ServedMember) -
     assert all(answer.count == KEYS for answer in answers)
 
 
-async def test_a_compaction_does_not_fail_a_range_at_the_latest_revision(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("revision", [0, KEYS])
+@pytest.mark.parametrize("is_in_txn", [False, True], ids=["range", "txn"])
+async def test_compactions_wait_for_a_range_that_has_begun(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch, is_in_txn: bool, revision: int
 ) -> None:
     await fill(served)
-
-    def overtake() -> None:
-        propose(served, CommandKind.PUT, pb.PutRequest(key=b"k000", value=b"later"))
-        compact(served, served.member.applier.store.current_revision)
-
-    after_the_first_slice(monkeypatch, overtake)
-    answer = await served.client.kv("KV/Range", EVERYTHING)
-    assert (answer.count, answer.kvs[0].value) == (KEYS, b"later")
-    assert answer.header.revision == answer.kvs[0].mod_revision
-
-
-async def test_a_range_that_begins_again_after_a_compaction_is_read_in_slices_too(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Reading it at once would keep the event loop busy for 0.4 s if there are 100,000 keys."""
-    await fill(served)
-    steps = 0
-
-    class Counted(LongRange):
-        def step(self, store: Store) -> bool:
-            nonlocal steps
-            steps += 1
-            if steps == 2:
-                propose(served, CommandKind.PUT, pb.PutRequest(key=b"k000", value=b"later"))
-                compact(served, store.current_revision)
-            return super().step(store)
-
-    monkeypatch.setattr(long_ranges, "LongRange", Counted)
-    assert (await served.client.kv("KV/Range", EVERYTHING)).count == KEYS
-    assert steps >= 2 + KEYS // 5
-
-
-async def test_a_txn_of_many_ranges_begins_again_after_a_compaction_unless_it_names_the_revision(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await fill(served)
-    await served.compact(KEYS)
-
-    def compact_in_the_middle(reading: LongTxn, store: Store) -> bool:
-        monkeypatch.undo()
-        is_complete = reading.step(store)
-        propose(served, CommandKind.PUT, pb.PutRequest(key=b"k000", value=b"later"))
-        compact(served, store.current_revision)
-        return is_complete
-
-    monkeypatch.setattr(LongTxn, "step", compact_in_the_middle)
-    ranges = [pb.RequestOp(request_range=EVERYTHING)] * 5
-    answer = await served.client.kv("KV/Txn", pb.TxnRequest(success=ranges))
-    assert [each.response_range.kvs[0].value for each in answer.responses] == [b"later"] * 5
-    old = pb.RequestOp(request_range=pb.RangeRequest(key=b"k", revision=KEYS - 1))
-    _, message = await served.client.refused("KV/Txn", pb.TxnRequest(success=[*ranges, old]))
-    assert message == "etcdserver: mvcc: required revision has been compacted"
-
-
-@pytest.mark.parametrize("kind", [LongRange, LongTxn])
-async def test_a_range_and_frequent_compactions_do_not_starve_each_other(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch, kind: type
-) -> None:
-    await fill(served)
-    store, turn = served.member.applier.store, long_ranges.LongRanges._turn
-
-    def compact_first(ranges: long_ranges.LongRanges) -> None:
-        if store.current_revision < 10 * KEYS:
-            propose(served, CommandKind.PUT, pb.PutRequest(key=b"k049"))
-            compact(served, store.current_revision)
-        turn(ranges)
-
-    monkeypatch.setattr(long_ranges.LongRanges, "_turn", compact_first)
-    if kind is LongRange:
-        answer = await served.client.kv("KV/Range", EVERYTHING)
-    else:
-        request = pb.TxnRequest(success=[pb.RequestOp(request_range=EVERYTHING)] * 2)
-        answer = (await served.client.kv("KV/Txn", request)).responses[1].response_range
-    assert len(answer.kvs) == KEYS
-    assert answer.kvs[-1].mod_revision == answer.header.revision == KEYS + 2 < store.compact_revision
-    store.hold("the next reader")
-    assert not store.holds
-    assert not store.compact_step(1000)
-    store.hold("the next reader")
-    assert store.holds
-
-
-async def test_a_compaction_fails_a_range_at_an_older_revision(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await fill(served)
-    revision = served.member.applier.store.current_revision - 1
-    after_the_first_slice(monkeypatch, lambda: compact(served, revision + 1))
+    store = served.member.applier.store
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=revision)
-    _, message = await served.client.refused("KV/Range", request)
+    before = await served.client.kv("KV/Range", request)
+
+    def overtake(step: int) -> None:
+        if step > 1:
+            propose(served, CommandKind.PUT, pb.PutRequest(key=b"k048", value=b"later"))
+            compact(served, store.current_revision)
+            store.compact_step(1000)
+
+    before_each_step(monkeypatch, overtake)
+    if is_in_txn:
+        in_txn = pb.TxnRequest(success=[pb.RequestOp(request_range=request)] * 2)
+        answer = (await served.client.kv("KV/Txn", in_txn)).responses[1].response_range
+    else:
+        answer = await served.client.kv("KV/Range", request)
+    assert answer.kvs == before.kvs
+    assert answer.header.revision == KEYS + 1 < store.compact_revision
+    assert not store.held
+    await eventually(lambda: not store.compact_step(1000), what="the compaction ends")
+    _, message = await served.client.refused(
+        "KV/Range", pb.RangeRequest(key=b"k", range_end=b"l", revision=KEYS)
+    )
     assert message == "etcdserver: mvcc: required revision has been compacted"
 
 
@@ -246,23 +205,10 @@ async def test_the_memory_of_unfinished_answers_is_limited(
         await served.put(b"k%03d" % number, bytes(1000))
     answer_bytes = KEYS * 1100
     monkeypatch.setattr(long_ranges, "LIMIT_BYTES", answer_bytes)
-    open_ranges: set[LongRange] = set()
-    most_bytes = 0
-
-    class Watched(LongRange):
-        def step(self, store: Store) -> bool:
-            nonlocal most_bytes
-            open_ranges.add(self)
-            is_complete = super().step(store)
-            most_bytes = max(most_bytes, sum(each.size_bytes for each in open_ranges))
-            if is_complete:
-                open_ranges.discard(self)
-            return is_complete
-
-    monkeypatch.setattr(long_ranges, "LongRange", Watched)
+    held = record_held_bytes(monkeypatch)
     answers = await asyncio.gather(*(served.client.kv("KV/Range", EVERYTHING) for _ in range(20)))
     assert all(len(answer.kvs) == KEYS for answer in answers)
-    assert answer_bytes < most_bytes <= 2.5 * answer_bytes
+    assert answer_bytes < max(held) <= 2.5 * answer_bytes
 
 
 @pytest.mark.parametrize("is_in_txn", [False, True], ids=["range", "txn"])
@@ -274,23 +220,8 @@ async def test_the_memory_of_pairs_that_are_sorted_is_limited(
         await served.put(b"k%03d" % number, bytes(1000))
     all_bytes = KEYS * 1000
     monkeypatch.setattr(long_ranges, "LIMIT_BYTES", all_bytes)
-    monkeypatch.setattr(long_range, "FEW_KEYS", 1)
-    monkeypatch.setattr(long_range, "SLICE_KEYS", 1)
-    open_ranges: set[LongRange] = set()
-    most_bytes = 0
-
-    class Watched(LongRange):
-        def step(self, store: Store) -> bool:
-            nonlocal most_bytes
-            open_ranges.add(self)
-            is_complete = super().step(store)
-            most_bytes = max(most_bytes, sum(each.held_bytes for each in open_ranges))
-            if is_complete:
-                open_ranges.discard(self)
-            return is_complete
-
-    monkeypatch.setattr(long_ranges, "LongRange", Watched)
-    monkeypatch.setattr(txn, "LongRange", Watched)
+    monkeypatch.setattr(range_read, "STEP_KEYS", 1)
+    held = record_held_bytes(monkeypatch)
     smallest = pb.RangeRequest(
         key=b"\0",
         range_end=b"\0",
@@ -301,7 +232,7 @@ async def test_the_memory_of_pairs_that_are_sorted_is_limited(
     in_txn = pb.TxnRequest(success=[pb.RequestOp(request_range=smallest)])
     method, request = ("KV/Txn", in_txn) if is_in_txn else ("KV/Range", smallest)
     await asyncio.gather(*(served.client.kv(method, request) for _ in range(20)))
-    assert all_bytes < most_bytes <= 3 * all_bytes
+    assert all_bytes < max(held) <= 3 * all_bytes
 
 
 async def test_more_long_ranges_than_may_wait_are_refused(
@@ -335,40 +266,25 @@ async def test_a_large_answer_is_joined_in_a_thread(
 async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch, is_in_txn: bool
 ) -> None:
-    monkeypatch.setattr(long_range, "LONG_PAIRS", 1000)
+    monkeypatch.setattr(range_read, "STEP_KEYS", 1000)
     await fill(served)
     for number in range(5):
         await served.put(b"large%d" % number, bytes(2**20))
-    steps = 0
-
-    class Counted(LongRange):
-        def step(self, store: Store) -> bool:
-            nonlocal steps
-            steps += 1
-            return super().step(store)
-
-    class CountedTxn(LongTxn):
-        def step(self, store: Store) -> bool:
-            nonlocal steps
-            steps += 1
-            return super().step(store)
-
-    monkeypatch.setattr(long_ranges, "LongRange", Counted)
+    steps = before_each_step(monkeypatch)
     request = pb.RangeRequest(key=b"large", range_end=b"largf")
     if is_in_txn:
-        monkeypatch.setattr(long_ranges, "LongTxn", CountedTxn)
         answer = await served.client.kv("KV/Txn", pb.TxnRequest(success=[{"request_range": request}]))
         found = answer.responses[0].response_range
     else:
         found = await served.client.kv("KV/Range", request)
     assert [len(pair.value) for pair in found.kvs] == [2**20] * 5
-    assert steps >= 5
+    assert len(steps) >= 5
 
 
 async def test_a_txn_may_read_all_data_once_but_not_many_times(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.read.long_txn.MAX_RESPONSE_BYTES", 0)
+    monkeypatch.setattr("kvnode.read.txn.MAX_RESPONSE_BYTES", 0)
     await fill(served)
     once = [pb.RequestOp(request_range=EVERYTHING)]
     await served.client.kv("KV/Txn", pb.TxnRequest(success=once))
@@ -381,7 +297,21 @@ async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
 ) -> None:
     await fill(served)
     before = await served.client.kv("KV/Range", EVERYTHING)
-    monkeypatch.setattr("kvnode.base.turn.Turn.next", pause := AsyncMock())
+    steps: list[object] = []
+    start = Scheduler.start
+
+    def counted(scheduler: Scheduler, work: Steps[object], *rest: object, **options: object) -> object:
+        def each() -> Steps[object]:
+            try:
+                while True:
+                    steps.append(next(work))
+                    yield steps[-1]
+            except StopIteration as done:
+                return done.value
+
+        return start(scheduler, each(), *rest, **options)
+
+    monkeypatch.setattr(Scheduler, "start", counted)
     delete = pb.RequestOp(request_delete_range={"key": b"k", "range_end": b"l", "prev_kv": True})
     request = pb.TxnRequest(success=[{"request_range": EVERYTHING}, {"request_txn": {"success": [delete]}}])
     read, nested = (await served.client.kv("KV/Txn", request)).responses
@@ -389,7 +319,7 @@ async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
     assert read.response_range.kvs == deleted.prev_kvs == before.kvs
     assert read.response_range.count == deleted.deleted == KEYS
     assert nested.response_txn.HasField("header")
-    assert pause.await_count >= 2 * KEYS
+    assert len(steps) >= 2 * KEYS
 
 
 @pytest.mark.parametrize(
@@ -417,7 +347,7 @@ async def test_puts_go_on_while_a_list_waits_for_the_disk(
 
     await fill(served)
     expected = await answers()
-    monkeypatch.setattr(Store, "cached_record", lambda *_: None)
+    make_uncached(monkeypatch, lambda _: True)
     monkeypatch.setattr(MemoryEngine, "plan_prefetch", lambda *_: wait_for_the_disk)
     listing = asyncio.create_task(answers())
     assert await asyncio.to_thread(is_waiting.wait, DEADLINE_S)
@@ -453,12 +383,8 @@ async def test_reading_ahead_stops_at_the_size_limit_or_an_uncached_value(
     if reason == "size":
         monkeypatch.setattr(read_ahead, "LIMIT_BYTES", 1)
     else:
-        uncached, cached_record = served.member.applier.store.index.latest(b"k030"), Store.cached_record
-        monkeypatch.setattr(
-            Store,
-            "cached_record",
-            lambda store, packed: None if packed == uncached else cached_record(store, packed),
-        )
+        uncached = served.member.applier.store.index.latest(b"k030")
+        make_uncached(monkeypatch, lambda packed: packed == uncached)
         monkeypatch.setattr(MemoryEngine, "plan_prefetch", lambda *_: lambda: None)
     reads = record_reads(monkeypatch)
     request = await read_first_page(served, monkeypatch)
@@ -472,11 +398,7 @@ async def test_no_page_is_read_ahead_while_another_range_waits(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await fill(served)
-    has_begun = asyncio.Event()
-    monkeypatch.setattr(LongTxn, "step", lambda *_: has_begun.set())
-    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}])
-    endless = asyncio.ensure_future(served.client.kv("KV/Txn", request))
-    await has_begun.wait()
+    endless = await begin_endless_txn(served, monkeypatch)
     reads = record_reads(monkeypatch)
     await read_first_page(served, monkeypatch)
     await served.put(b"k049", b"later")  # takes more turns than a read-ahead needs to begin
@@ -526,18 +448,9 @@ async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await fill(served)
-    has_begun = asyncio.Event()
-
-    def never_end(reading: LongTxn, store: Store) -> bool:
-        reading.size_bytes = 2 * long_ranges.LIMIT_BYTES
-        has_begun.set()
-        return False
-
-    monkeypatch.setattr(LongTxn, "step", never_end)
-    monkeypatch.setattr(Store, "cached_record", lambda *_: None)
-    request = pb.TxnRequest(success=[{"request_range": EVERYTHING}])
-    huge = asyncio.ensure_future(served.client.kv("KV/Txn", request))
-    await has_begun.wait()
+    huge = await begin_endless_txn(served, monkeypatch, 2 * long_ranges.LIMIT_BYTES)
+    monkeypatch.setattr(range_read, "STEP_KEYS", 10)
+    make_uncached(monkeypatch, lambda _: True)
     page = await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=10))
     assert len(page.kvs) == 10
     assert huge.cancel(), "it was still being read"

@@ -9,7 +9,7 @@ from kvnode.api.port import StreamMethod
 from kvnode.api.server import Services
 from kvnode.api.services import long_ranges, range_stream
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.read import long_range
+from kvnode.read import range_read
 from kvnode.status import StatusCode
 from kvtest.hunts.request_maker import Request
 from kvtest.members.called_services import Call
@@ -49,7 +49,7 @@ async def test_many_lists_at_once_take_little_more_memory_than_a_few(
     monkeypatch: pytest.MonkeyPatch, pairs: list[tuple[bytes, bytes]], name: str
 ) -> None:
     monkeypatch.setattr(long_ranges, "LIMIT_BYTES", STORE_BYTES)
-    monkeypatch.setattr(long_range, "LONG_PAIRS", 1)
+    monkeypatch.setattr(range_read, "SHORT_BYTES", 1)
     monkeypatch.setattr(range_stream, "READERS", 2)
     member = LocalMember()
     async with serve(member) as served:

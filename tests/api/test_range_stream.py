@@ -1,34 +1,27 @@
 """RangeStream returns the same as Range, in pieces."""
 
 import asyncio
-from typing import Any
 
 import grpc
 import pytest
 from grpc import aio
-from kvnode.api.services import range_stream
-from kvnode.base.turn import TASK_S, Turn
+from kvnode.base.scheduler import this_scheduler
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.read.range_read import RangeSlice, encode_slice, execute_range
+from kvnode.read import range_read
+from kvnode.read.range_read import RangeRead, execute_range
 from kvnode.status import KvError
 from kvtest.members.local_member import LocalMember, local_config
+from kvtest.members.reading import before_each_step
 from kvtest.members.served_member import DEADLINE_S, ServedMember, serve
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
 @pytest.fixture
-def slices(monkeypatch: pytest.MonkeyPatch) -> list[RangeSlice]:
-    """All slices that streams read, which have few keys here."""
-    read: list[RangeSlice] = []
-
-    def recorded(*arguments: Any, **options: Any) -> RangeSlice:
-        read.append(encode_slice(*arguments, **options))
-        return read[-1]
-
-    monkeypatch.setattr(range_stream, "encode_slice", recorded)
-    monkeypatch.setattr(range_stream, "SLICE_KEYS", 10)
-    return read
+def slices(monkeypatch: pytest.MonkeyPatch) -> list[RangeRead]:
+    """Has an item for each step of a range, which walks few keys here."""
+    monkeypatch.setattr(range_read, "STEP_KEYS", 10)
+    return before_each_step(monkeypatch)
 
 
 async def pieces(served: ServedMember, request: pb.RangeRequest | bytes) -> list[pb.RangeResponse]:
@@ -203,11 +196,11 @@ async def test_a_learner_streams_only_serializable_ranges(served: ServedMember) 
 
 
 async def test_many_streams_together_read_only_a_few_slices_in_a_turn(
-    monkeypatch: pytest.MonkeyPatch, slices: list[RangeSlice]
+    monkeypatch: pytest.MonkeyPatch, slices: list[RangeRead]
 ) -> None:
     """With a slice of each in every turn, 100 streams would delay other requests by 0.3 s."""
-    # By this clock, a slice takes a tenth of a turn.
-    monkeypatch.setattr(range_stream, "Turn", lambda _: Turn(10 * TASK_S, lambda: len(slices) * TASK_S))
+    # By this clock, a step takes a millisecond.
+    monkeypatch.setattr(this_scheduler(), "_clock", lambda: len(slices) / 1000)
     async with serve(LocalMember()) as served:
         await fill(served, 200)
         request = pb.RangeRequest(**EVERYTHING)  # type: ignore[arg-type]
@@ -222,7 +215,7 @@ async def test_many_streams_together_read_only_a_few_slices_in_a_turn(
     assert most <= 25
 
 
-async def test_a_stream_at_an_old_revision_passes_newer_keys_in_steps(slices: list[RangeSlice]) -> None:
+async def test_a_stream_at_an_old_revision_passes_newer_keys_in_steps(slices: list[RangeRead]) -> None:
     """All at once, 200,000 of them would stop the event loop for 0.3 s."""
     async with serve(LocalMember()) as served:
         await served.put(b"a")
@@ -230,4 +223,4 @@ async def test_a_stream_at_an_old_revision_passes_newer_keys_in_steps(slices: li
         await fill(served, 200)
         parts = await pieces(served, pb.RangeRequest(**EVERYTHING, revision=revision))  # type: ignore[arg-type]
     assert [pair.key for pair in merged(parts).kvs] == [b"a", b"z"]
-    assert len(slices) == 22
+    assert len(slices) >= 22

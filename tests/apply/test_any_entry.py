@@ -141,7 +141,7 @@ def test_a_write_is_applied_even_if_its_answer_can_not_be_created(monkeypatch):
     txn = rpc.TxnRequest(
         success=[_put(b"a"), rpc.RequestOp(request_range=rpc.RangeRequest(key=b"k")), _put(b"b")]
     )
-    monkeypatch.setattr("kvnode.read.txn.encode_range", fail)
+    monkeypatch.setattr("kvnode.read.txn.encode_key", fail)
     entry = machine.entry(txn)
     assert [type(answer) for _, answer in feed(machine, entry).results] == [InternalError]
     other.feed(*machine.log)

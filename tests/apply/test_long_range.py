@@ -1,15 +1,16 @@
 """A range that is read in slices returns the same as one that is read at once, despite writes in between."""
 
 import random
+from unittest import mock
 
 import pytest
-from kvnode.apply.txn import execute_read_txn
+from kvnode.base.steps import finish
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.pb import rpc_pb2 as rpc
-from kvnode.read import long_range
-from kvnode.read.long_range import LongRange, is_long
-from kvnode.read.long_txn import LongTxn
-from kvnode.read.range_read import encode_range
+from kvnode.read import range_read
+from kvnode.read.range_read import RangeRead
+from kvnode.read.txn import TxnRead
+from kvtest.members.reading import encode_range, execute_read_txn
 from kvtest.members.state_machine import StateMachine
 
 KEYS = [b"k%03d" % number for number in range(60)]
@@ -22,9 +23,9 @@ def chance(request):
 
 @pytest.fixture
 def small_slices(monkeypatch):
-    monkeypatch.setattr(long_range, "SLICE_KEYS", 7)
-    monkeypatch.setattr(long_range, "SLICE_PAIRS", 5)
-    monkeypatch.setattr(long_range, "SLICE_BYTES", 100)
+    monkeypatch.setattr(range_read, "STEP_KEYS", 7)
+    monkeypatch.setattr(range_read, "STEP_BYTES", 100)
+    monkeypatch.setattr(range_read, "SHORT_BYTES", 100)
 
 
 def change(machine, chance):
@@ -62,17 +63,17 @@ def test_a_range_in_slices_returns_the_state_at_its_start(small_slices, chance):
     store = machine.applier.store
     for _ in range(400):
         request = random_request(machine, chance)
-        expected = encode_range(store, request)
-        reading = LongRange(store, request)
+        with mock.patch.multiple(range_read, STEP_KEYS=1000, STEP_BYTES=2**20):
+            expected = encode_range(store, request)
+        reading = RangeRead(store.view(), request)
         header_revision = store.current_revision
-        while not reading.step(store):
+        for _ in reading.steps():
             change(machine, chance)
-        assert b"".join(reading.parts(b"head")) == b"head" + expected, request
-        assert reading.header_revision == header_revision
+        assert b"".join(reading.parts()) == expected, request
+        assert reading.view.revision == header_revision
 
 
-def test_a_transaction_in_slices_returns_the_same(small_slices, chance, monkeypatch):
-    monkeypatch.setattr(long_range, "LONG_PAIRS", 10)
+def test_a_transaction_in_slices_returns_the_same(small_slices, chance):
     machine = StateMachine()
     for _ in range(300):
         change(machine, chance)
@@ -85,14 +86,14 @@ def test_a_transaction_in_slices_returns_the_same(small_slices, chance, monkeypa
         compare = rpc.Compare(key=KEYS[0], target=rpc.Compare.VERSION, result=rpc.Compare.GREATER)
         request = rpc.TxnRequest(success=branches[0], failure=branches[1], compare=[compare])
         expected = execute_read_txn(store, request)
-        reading = LongTxn(store, request)
-        while not reading.step(store):
+        reading = TxnRead(store.view(), request)
+        for _ in reading.steps():
             change(machine, chance)
         header = rpc.TxnResponse()
-        header.header.revision = reading.header_revision
-        assert rpc.TxnResponse.FromString(b"".join(reading.parts(header.SerializeToString()))) == expected, (
-            request
-        )
+        header.header.revision = reading.view.revision
+        assert (
+            rpc.TxnResponse.FromString(b"".join([header.SerializeToString(), *reading.parts()])) == expected
+        ), request
 
 
 def test_the_size_of_a_slice_is_limited(small_slices):
@@ -101,10 +102,10 @@ def test_the_size_of_a_slice_is_limited(small_slices):
         machine.put(key, b"v")
     store = machine.applier.store
     steps = 0
-    reading = LongRange(store, rpc.RangeRequest(key=b"\0", range_end=b"\0"))
-    while not reading.step(store):
+    reading = RangeRead(store.view(), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
+    for _ in reading.steps():
         steps += 1
-    assert steps >= len(KEYS) // 7 + len(KEYS) // 5
+    assert steps >= len(KEYS) // 7
 
 
 def test_a_compaction_between_slices_ends_a_range(small_slices):
@@ -112,20 +113,22 @@ def test_a_compaction_between_slices_ends_a_range(small_slices):
     for key in KEYS:
         machine.put(key, b"v")
     store = machine.applier.store
-    reading = LongRange(store, rpc.RangeRequest(key=b"\0", range_end=b"\0"))
-    assert not reading.step(store)
+    reading = RangeRead(store.view(), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
+    steps = reading.steps()
+    next(steps)
     machine.put(b"a", b"1")
     machine.put(b"a", b"2")
     machine.compact(store.current_revision)
+    store.compact_step(1000)
     with pytest.raises(CompactedError):
-        reading.step(store)
+        finish(steps)
 
 
 def test_a_future_revision_is_refused_at_once():
     machine = StateMachine()
     machine.put(b"a", b"1")
     with pytest.raises(FutureRevisionError):
-        LongRange(machine.applier.store, rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=9))
+        RangeRead(machine.applier.store.view(), rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=9))
 
 
 @pytest.mark.parametrize(
@@ -138,27 +141,29 @@ def test_a_future_revision_is_refused_at_once():
         pytest.param({"limit": 10}, False, id="limit-below"),
         pytest.param({"limit": 10, "revision": 70}, False, id="limit-at-a-recent-revision"),
         pytest.param({"count_only": True}, False, id="count"),
-        pytest.param({"limit": 10, "sort_target": rpc.RangeRequest.MOD}, True, id="all-are-sorted"),
+        pytest.param({"limit": 10, "sort_target": rpc.RangeRequest.MOD, "sort_order": 1}, True, id="sorted"),
         pytest.param({"limit": 10, "min_mod_revision": 60}, True, id="all-are-filtered"),
         pytest.param({"revision": 70}, True, id="old-revision"),
     ],
 )
-def test_a_range_is_long_if_it_reads_many_pairs(monkeypatch, fields, expected):
-    monkeypatch.setattr(long_range, "LONG_PAIRS", 20)
+def test_a_range_yields_only_if_it_reads_many_pairs(monkeypatch, fields, expected):
+    monkeypatch.setattr(range_read, "STEP_KEYS", 20)
     machine = StateMachine()
     for key in [*KEYS, *KEYS]:
         machine.put(key, b"v")
     request = rpc.RangeRequest(**{"key": b"\0", "range_end": b"\0", **fields})
-    assert is_long(machine.applier.store, request) == expected
+    assert bool(list(RangeRead(machine.applier.store.view(), request).steps())) == expected
 
 
-def test_a_range_of_a_few_large_pairs_is_long(monkeypatch):
-    monkeypatch.setattr(long_range, "LONG_BYTES", 1000)
+def test_a_range_of_a_few_large_pairs_yields(small_slices):
     machine = StateMachine()
-    for key in KEYS:
-        machine.put(key, b"v" * 100)
-    store = machine.applier.store
-    everything = {"key": b"\0", "range_end": b"\0"}
-    assert is_long(store, rpc.RangeRequest(**everything, limit=30))
-    assert not is_long(store, rpc.RangeRequest(**everything, limit=5))
-    assert not is_long(store, rpc.RangeRequest(**everything, keys_only=True))
+    for key in KEYS[:7]:
+        machine.put(key, b"v" * 200)
+
+    def yields(**fields):
+        request = rpc.RangeRequest(key=b"\0", range_end=b"\0", **fields)
+        return bool(list(RangeRead(machine.applier.store.view(), request).steps(1000)))
+
+    assert yields()
+    assert not yields(limit=4)
+    assert not yields(keys_only=True)

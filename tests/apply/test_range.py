@@ -7,7 +7,8 @@ import pytest
 from kvnode.mvcc import store as mvcc_store
 from kvnode.pb import kv_pb2
 from kvnode.pb import rpc_pb2 as rpc
-from kvnode.read.range_read import encode_range, execute_range
+from kvnode.read.range_read import execute_range
+from kvtest.members.reading import encode_range
 from kvtest.members.state_machine import StateMachine
 
 
@@ -55,6 +56,9 @@ class _Counting:
     def get(self, key):
         self._reads.append(key)
         return self._get(key)
+
+    def get_many(self, keys, room_bytes, blocking_reads):
+        return [self.get(key) for key in keys]
 
 
 # Of the last three changes that made a key appear or disappear, the first was at revision 4.

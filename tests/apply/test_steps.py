@@ -3,17 +3,13 @@
 import pytest
 from kvnode.apply import applier, writes
 from kvnode.apply.errors import ResponseTooLargeError
-from kvnode.apply.txn import execute_read_txn
 from kvnode.auth.caller import MEMBER
 from kvnode.base import steps
-from kvnode.mvcc.errors import LongResponseError
-from kvnode.mvcc.key_index import KEY_COST_BYTES
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read import txn
-from kvnode.read.long_range import LongRange
-from kvnode.read.long_txn import LongTxn
-from kvnode.read.range_read import encode_range, encode_slice, execute_range
+from kvnode.read.range_read import RangeRead, encode_key, execute_range
+from kvtest.members.reading import execute_read_txn
 from kvtest.members.state_machine import AsUser, Request, StateMachine
 
 KEYS = 20
@@ -69,18 +65,12 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> StateMachine:
 
 def read_everything(store: Store) -> list[object]:
     """Read all keys in every way that clients can."""
-    long_range, long_txn = LongRange(store, EVERYTHING), LongTxn(store, rpc.TxnRequest(compare=[ALL_ARE_NEW]))
-    while not (long_range.step(store) and long_txn.step(store)):
-        pass
     revision = store.current_revision
     return [
         revision,
         execute_range(store, EVERYTHING),
-        execute_range(store, rpc.RangeRequest(key=b"k00")),
+        encode_key(store.view(), rpc.RangeRequest(key=b"k00")),
         execute_read_txn(store, rpc.TxnRequest(compare=[ALL_ARE_NEW])),
-        encode_slice(store, b"\0", None, revision, limit=100, limit_keys=100, limit_bytes=10**6),
-        b"".join(long_range.parts(b"")),
-        b"".join(long_txn.parts(b"")),
     ]
 
 
@@ -164,14 +154,16 @@ def test_a_step_handles_few_long_keys(request_: Request) -> None:
     assert len(list(machine.applier.steps([machine.entry(request_)]))) >= KEYS // 2 - 1
 
 
-def test_a_short_page_behind_many_deleted_keys_is_not_read_at_once(machine: StateMachine) -> None:
+def test_a_short_page_behind_many_deleted_keys_is_not_read_at_once(
+    machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.read.range_read.STEP_KEYS", KEYS // 2)
     machine.do(DELETE_ALL)
     machine.put(b"last")
     store = machine.applier.store
     page = rpc.RangeRequest(key=b"\0", range_end=b"\0", limit=1, revision=store.current_revision)
     machine.put(b"later")
-    with pytest.raises(LongResponseError):
-        encode_range(store, page, KEYS // 2 * KEY_COST_BYTES)
+    assert len(list(RangeRead(store.view(), page).steps())) >= 2
 
 
 def test_keys_are_sorted_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:

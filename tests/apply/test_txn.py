@@ -2,12 +2,13 @@
 
 import pytest
 from kvnode.apply.errors import TooManyOpsError
-from kvnode.apply.txn import check_comparisons, execute_branch, execute_read_txn
+from kvnode.apply.txn import check_comparisons, execute_branch
 from kvnode.base.steps import finish
 from kvnode.mvcc.errors import CompactedError
 from kvnode.pb import rpc_pb2 as rpc
-from kvnode.read import long_range
+from kvnode.read import range_read
 from kvnode.read.txn import RangeReader, choose_branch
+from kvtest.members.reading import execute_read_txn
 from kvtest.members.state_machine import StateMachine
 
 EQUAL, VERSION = rpc.Compare.EQUAL, rpc.Compare.VERSION
@@ -43,9 +44,9 @@ def txn(machine, success=(), failure=(), compare=()):
     return machine.do(rpc.TxnRequest(success=success, failure=failure, compare=compare))
 
 
-@pytest.mark.parametrize("long_pairs", [pytest.param(1000, id="at-once"), pytest.param(1, id="in-slices")])
-def test_a_range_returns_earlier_writes_of_its_transaction(machine, monkeypatch, long_pairs):
-    monkeypatch.setattr(long_range, "LONG_PAIRS", long_pairs)
+@pytest.mark.parametrize("step_keys", [pytest.param(1000, id="at-once"), pytest.param(1, id="in-slices")])
+def test_a_range_returns_earlier_writes_of_its_transaction(machine, monkeypatch, step_keys):
+    monkeypatch.setattr(range_read, "STEP_KEYS", step_keys)
     response = txn(machine, [put(b"x", b"new"), delete(b"a"), get(b"a", b"z"), put(b"y")])
     found = response.responses[2].response_range
     assert [(pair.key, pair.mod_revision) for pair in found.kvs] == [(b"b", 4), (b"x", 5)]
@@ -106,7 +107,7 @@ def test_the_number_of_compared_keys_is_limited(machine, monkeypatch):
         )
 
 
-def test_the_size_of_a_read_only_transaction_is_not_limited(machine):
+def test_a_read_only_transaction_may_return_more_than_one_that_writes(machine):
     machine.put(b"large", bytes(45 * 2**20))
-    response = execute_read_txn(machine.applier.store, rpc.TxnRequest(success=[get(b"large")] * 4))
-    assert [len(each.response_range.kvs) for each in response.responses] == [1] * 4
+    response = execute_read_txn(machine.applier.store, rpc.TxnRequest(success=[get(b"large")] * 3))
+    assert [len(each.response_range.kvs) for each in response.responses] == [1] * 3

@@ -20,8 +20,7 @@ from kvnode.mvcc.store import Store
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
-from kvnode.read.long_range import LongRange
-from kvnode.read.range_read import encode_range
+from kvnode.read.range_read import RangeRead
 from kvnode.storage import garbage, values
 from kvnode.storage.engine import ReadView, Snapshot
 from kvnode.storage.errors import StorageCorruptError
@@ -31,6 +30,7 @@ from kvnode.storage.leveldb_copy import copy_database
 from kvnode.storage.values import LARGE_BYTES, VALUES
 from kvnode.storage.wal import WalEngine
 from kvtest.effort import effort
+from kvtest.members.reading import encode_range
 from kvtest.members.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine
 
 #: When the log deletes a segment, it may move live entries of up to 1/32 of this size.
@@ -250,11 +250,11 @@ class Model(RuleBasedStateMachine):
         """Even if the kernel drops the prefetched values again, a list ends."""
         store = Store(self.member.state)
         self.member.drop_cache()
-        reading = LongRange(store, EVERYTHING)
-        while not reading.step(store):
-            if reading.prefetch and is_prefetched:
-                reading.prefetch()
-        assert b"".join(reading.parts(b"")) == encode_range(self.memory.applier.store, EVERYTHING)
+        reading = RangeRead(store.view(), EVERYTHING)
+        for prefetch in reading.steps():
+            if prefetch and is_prefetched:
+                prefetch()
+        assert b"".join(reading.parts()) == encode_range(self.memory.applier.store, EVERYTHING)
 
     @rule()
     def begin_to_read(self) -> None:

@@ -1,14 +1,14 @@
 """Sends messages that are too large for the memory budget, by reading them as fast as the client does."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager, closing
 from typing import Final
 
 from kvnode.api.gate import Gate
 from kvnode.api.port import RpcError, StreamCall, UnaryCall, sender_in_parts
+from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
-from kvnode.base.turn import SHORT_TURN_S, Turn
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.stored import Records, StoredEvents, StoredPairs
 from kvnode.pb.rpc_pb2 import WatchResponse
@@ -24,6 +24,8 @@ Part = bytes | StoredPairs | StoredEvents
 FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 #: A client that doesn't read makes the member hold one or two pieces of this size, plus a record.
 PIECE_BYTES: Final = 64 * 1024
+#: Pairs are read in pieces of this size while the budget has room, which takes fewer turns of the event loop.
+LARGE_PIECE_BYTES: Final = 512 * 1024
 #: A client must read the next piece within this time, because no disk space is freed meanwhile.
 STALLED_S = 600
 #: The longest message whose size fits into the four bytes before it.
@@ -34,12 +36,13 @@ WHOLE_COPIES: Final = 8
 
 
 class FromDisk:
-    """Sends one service's messages from disk.  They share a few milliseconds of each turn for reading."""
+    """Sends one service's messages from disk."""
 
     def __init__(self, gate: Gate) -> None:
         self._member = gate.member
         self._line = gate.answer_line
-        self._turn = Turn(SHORT_TURN_S)
+        #: Messages take turns to prefetch, so that syncs of the log wait behind only a few reads.
+        self._prefetching = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def records(self) -> Records:
@@ -73,7 +76,7 @@ class FromDisk:
     async def _reply(self, call: UnaryCall, steps: Steps[list[Part]], records: Records, note: str) -> None:
         try:
             async with _reading() as timer:
-                head, *parts = await self._finish(steps)
+                head, *parts = await this_scheduler().run(steps, Priority.CLIENT)
                 assert isinstance(head, bytes)
                 await self._line.wait(call)
                 async with aclosing(self._pieces(parts, records, timer, PIECE_BYTES)) as pieces:
@@ -102,7 +105,7 @@ class FromDisk:
                 if fragment_bytes:
                     await _write_fragments(call, head, pieces)
                     return
-                await self._finish(measured([events], records))
+                await this_scheduler().run(measured([events], records), Priority.CLIENT)
                 if not await self._send_in_parts(call, head, [events], pieces):
                     whole = await self._whole([events], pieces, WHOLE_COPIES, "watch with fragment=true")
                     await call.write(head, await asyncio.to_thread(b"".join, whole))
@@ -130,28 +133,24 @@ class FromDisk:
         finally:
             answers.add(-size_bytes)
 
-    async def _finish(self, steps: Steps[list[Part]]) -> list[Part]:
-        while True:
-            try:
-                next(steps)
-            except StopIteration as done:
-                parts: list[Part] = done.value
-                return parts
-            await self._turn.next()
-
     async def _pieces(
         self, parts: list[Part], records: Records, timer: asyncio.Timeout, limit_bytes: int
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the parts' bytes in pieces.  Only a single record makes a piece exceed ``limit_bytes``.
+        """Yield the parts' bytes in pieces.  Only a single read makes a piece exceed ``limit_bytes``.
 
         Close the generator, or its memory stays charged until the cycle collector runs.
         """
         fields: list[bytes] = []
         size_bytes = 0
-        for field in _fields(parts, records):
+        scheduler = this_scheduler()
+        for field in self._fields(parts, records):
+            if not isinstance(field, bytes):
+                async with self._prefetching:
+                    await asyncio.to_thread(field)
+                continue
             if fields and size_bytes + len(field) > limit_bytes:
                 timer.reschedule(asyncio.get_running_loop().time() + STALLED_S)
-                # Until the client reads on, the next record and the last piece stay in memory.
+                # Until the client reads on, the next read and the last piece stay in memory.
                 self._member.memory.answers.add(2 * len(field))
                 try:
                     yield _taken(fields)
@@ -160,8 +159,17 @@ class FromDisk:
                 size_bytes = 0
             fields.append(field)
             size_bytes += len(field)
-            await self._turn.next()
+            await scheduler.pause()
         yield _taken(fields)
+
+    def _fields(self, parts: list[Part], records: Records) -> Iterator[bytes | Callable[[], object]]:
+        """Yield the parts' bytes, and prefetches for a thread."""
+        memory = self._member.memory
+        for part in parts:
+            if isinstance(part, StoredPairs):
+                yield from part.read(records, lambda: PIECE_BYTES if memory.is_tight else LARGE_PIECE_BYTES)
+            else:
+                yield from (part,) if isinstance(part, bytes) else part.read(records)
 
 
 def measured(parts: list[Part], records: Records) -> Steps[list[Part]]:
@@ -192,11 +200,6 @@ async def _write_fragments(call: StreamCall, head: bytes, pieces: AsyncIterator[
         await call.write(head + FRAGMENT, last)
         last = piece
     await call.write(head, last)
-
-
-def _fields(parts: Iterable[Part], records: Records) -> Iterator[bytes]:
-    for part in parts:
-        yield from (part,) if isinstance(part, bytes) else part.read(records)
 
 
 def _taken(fields: list[bytes]) -> bytes:

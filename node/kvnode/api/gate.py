@@ -17,7 +17,7 @@ from kvnode.apply.following import FillingError
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError, InvalidTokenError, UserEmptyError
 from kvnode.base.scheduler import this_scheduler
-from kvnode.mvcc.records import varint
+from kvnode.mvcc.wire import encode_header
 from kvnode.pb.rpc_pb2 import PutResponse, ResponseHeader
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import NoLeaderError, StoppedError
@@ -185,9 +185,7 @@ class Gate:
         """Return a complete header as field 1 of a serialized response."""
         term = self.member.consensus.node.term
         if self._encoded_of[0] != revision or self._encoded_of[1] != term:
-            last = b"\x20" + varint(term) if term else b""
-            header = b"%b\x18%b%b" % (self._ids, varint(revision), last)
-            self._encoded = b"\x0a%b%b" % (varint(len(header)), header)
+            self._encoded = encode_header(revision, self._ids, term)
             self._encoded_of = (revision, term)
         return self._encoded
 

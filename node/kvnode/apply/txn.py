@@ -7,13 +7,11 @@ decide alike.
 Comparisons of many keys, long ranges and long deletions run in steps.
 """
 
-import sys
 from typing import Final
 
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.writes import KeyWriter
-from kvnode.base.steps import Steps, finish
-from kvnode.mvcc.errors import LongResponseError
+from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse
 from kvnode.read.ranges import stop_of
@@ -21,11 +19,9 @@ from kvnode.read.txn import (
     Branch,
     Op,
     RangeReader,
-    check_branch,
-    choose_branch,
 )
 
-__all__ = ["check_comparisons", "execute_branch", "execute_read_txn", "write_branch"]
+__all__ = ["check_comparisons", "execute_branch", "write_branch"]
 
 #: A transaction may compare this many keys, all its comparisons together: about 0.1 s of work on each member.
 MAX_COMPARED_KEYS: Final = 100_000
@@ -84,26 +80,6 @@ def execute_branch(
             writer.put(op, answer.response_put)
         else:
             yield from writer.delete_range(op, answer.response_delete_range)
-
-
-def execute_read_txn(store: Store, request: TxnRequest, limit_bytes: int = sys.maxsize) -> TxnResponse:
-    """Return the response to a checked transaction of only ranges.
-
-    Raises:
-        FutureRevisionError, CompactedError: a range's revision can't be read.
-        LongResponseError: the ranges exceed ``limit_bytes``, or one needs steps.  Only with a limit.
-    """
-    branch = finish(choose_branch(store, request))
-    check_branch(store, branch, None)
-    response = TxnResponse()
-    reader = RangeReader(store, limit_bytes)
-    for _ in execute_branch(store, branch, reader, None, response):
-        if reader.reading is not None and limit_bytes < sys.maxsize:
-            raise LongResponseError
-    if reader.room_bytes < 0:
-        raise LongResponseError
-    response.header.revision = store.current_revision
-    return response
 
 
 def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:

@@ -12,12 +12,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-__all__ = ["CANCEL_S", "SHORT_TURN_S", "TURN_S", "URGENT_SHARES", "Turn"]
+__all__ = ["CANCEL_S", "TURN_S", "URGENT_SHARES", "Turn"]
 
 #: A turn accepts no more requests after this time; answering the accepted ones may take as long again.
 TURN_S: Final = 0.01
-#: The limit for long reads, which delay others in each turn: one slice, or a few if many clients wait.
-SHORT_TURN_S: Final = 0.002
 #: Lease renewals are postponed only once a turn has taken this many times its limit.
 URGENT_SHARES: Final = 2.0
 #: Time charged for waking a task, which runs only later: probes take 0.2 ms, /metrics 3 ms.

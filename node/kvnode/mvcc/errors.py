@@ -5,15 +5,10 @@ from kvnode.status import KvError, StatusCode
 __all__ = [
     "CompactedError",
     "FutureRevisionError",
-    "LongResponseError",
     "MvccError",
     "WatchIdInUseError",
     "WatchRangeEmptyError",
 ]
-
-
-class LongResponseError(Exception):
-    """The response must be read in slices: it takes more work than estimated, or must wait for the disk."""
 
 
 class MvccError(KvError):

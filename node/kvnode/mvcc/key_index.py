@@ -16,7 +16,6 @@ Deleted keys are in a list of their own, which only reads at old revisions use, 
 current revision don't depend on them.
 """
 
-import sys
 from array import array
 from bisect import bisect_left
 from collections import deque
@@ -28,7 +27,6 @@ from typing import Final, TypeAlias
 from sortedcontainers import SortedList
 
 from kvnode.base.steps import STEP_KEY_BYTES, sorted_in_runs
-from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.index_copy import KeysPiece
 from kvnode.mvcc.key_blocks import Facts, KeyBlocks, items_of
 from kvnode.mvcc.revision import MAIN_SHIFT, NO_REVISION
@@ -191,24 +189,20 @@ class KeyIndex:
         return (0, 0, 0) if packed & 1 else (packed, entry[1], entry[0])
 
     def versions(
-        self, start: bytes, stop: bytes | None, *, reverse: bool = False, room_bytes: int = sys.maxsize
+        self, start: bytes, stop: bytes | None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, int]]:
         """Yield (key, version) for the live keys with ``start <= key < stop``.
 
         ``stop`` None means no upper bound.  The index must not change while the iterator is in use.
-
-        Raises:
-            LongResponseError: the keys so far, each with ``KEY_COST_BYTES``, exceed ``room_bytes``.
         """
         histories = self._histories
         for key, packed in self._live.items(start, stop, reverse=reverse):
-            room_bytes = _spend(room_bytes, key)
             entry = histories.get(key)
             yield key, packed if entry is None else entry[-1]
 
-    def slice(self, start: bytes, stop: bytes | None, limit: int) -> Slice:
+    def slice(self, start: bytes, stop: bytes | None, limit: int, *, reverse: bool = False) -> Slice:
         """Return the first live keys of the range, like ``slice_at``."""
-        return _take(self.versions(start, stop), limit)
+        return _take(self.versions(start, stop, reverse=reverse), limit)
 
     def count(self, start: bytes, stop: bytes | None) -> int:
         """Return the number of live keys in the range, without walking it."""
@@ -221,12 +215,6 @@ class KeyIndex:
         """Return the version of ``key`` that was live at ``revision``."""
         return self._at(key, NO_REVISION if key in self._histories else self._live.facts(key)[0], revision)
 
-    def key_count(self, start: bytes, stop: bytes | None) -> int:
-        """Return how many keys of the range a read at an old revision has to check, without walking it."""
-        dead = self._dead
-        end = len(dead) if stop is None else dead.bisect_left(stop)
-        return self.count(start, stop) + max(0, end - dead.bisect_left(start))
-
     def slice_at(
         self, start: bytes, stop: bytes | None, revision: int, limit: int, *, reverse: bool = False
     ) -> Slice:
@@ -235,29 +223,22 @@ class KeyIndex:
         return [(key, found) for key, packed in items if (found := self._at(key, packed, revision))], last
 
     def versions_at(
-        self,
-        start: bytes,
-        stop: bytes | None,
-        revision: int,
-        *,
-        reverse: bool = False,
-        room_bytes: int = sys.maxsize,
+        self, start: bytes, stop: bytes | None, revision: int, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, int]]:
-        """Like ``versions``, at ``revision``.  Keys that weren't live then use up ``room_bytes`` too."""
+        """Like ``versions``, at ``revision``."""
         for key, packed in self._items(start, stop, reverse):
-            room_bytes = _spend(room_bytes, key)
             version = self._at(key, packed, revision)
             if version:
                 yield key, version
 
-    def count_at(self, start: bytes, stop: bytes | None, revision: int, room_bytes: int = sys.maxsize) -> int:
+    def count_at(self, start: bytes, stop: bytes | None, revision: int) -> int:
         """Return how many keys of the range were live at ``revision``.
 
         At recent revisions it doesn't have to walk the range; see ``known_count_at``.
         """
         count = self.known_count_at(start, stop, revision)
         if count is None:
-            return sum(1 for _ in self.versions_at(start, stop, revision, room_bytes=room_bytes))
+            return sum(1 for _ in self.versions_at(start, stop, revision))
         return count
 
     def known_count_at(self, start: bytes, stop: bytes | None, revision: int) -> int | None:
@@ -517,12 +498,6 @@ class KeyIndex:
             entry.append(packed)
         except OverflowError:
             self._histories[key] = [*entry, packed]
-
-
-def _spend(room_bytes: int, key: bytes) -> int:
-    if room_bytes < 0:
-        raise LongResponseError
-    return room_bytes - len(key) - KEY_COST_BYTES
 
 
 def _take(items: Iterable[tuple[bytes, int]], limit: int) -> Slice:

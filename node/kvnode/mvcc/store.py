@@ -119,9 +119,6 @@ class Store:
         #: The compact revision whose deletions are done; lower than ``compact_revision`` while a compaction
         #: runs.
         self.compacted_revision = _meta(engine, COMPACTED_KEY, NEVER_COMPACTED)
-        #: Readers for which compactions wait, each with the compact revision at its start; see ``hold``.
-        self.holds: dict[object, int] = {}
-        self._has_compaction_waited = False
         #: The views that compactions wait for.
         self.held: set[View] = set()
         #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
@@ -174,11 +171,6 @@ class Store:
         """The number of live keys."""
         return len(self.index)
 
-    @property
-    def mean_record_bytes(self) -> int:
-        """The estimated size of a record; too high if keys have many versions."""
-        return self.retained_bytes // max(1, len(self.index))
-
     # Reading.
 
     def view(self) -> "View":
@@ -204,16 +196,6 @@ class Store:
             raise FutureRevisionError
         if revision < self.compact_revision:
             raise CompactedError
-
-    def past_revision(self, revision: int) -> int | None:
-        """Return the revision for reads in the index, or None if they read the latest versions.
-
-        Args:
-            revision: the requested revision, which can be read; 0 or less for the current one.
-        """
-        if self.is_paused:
-            return revision if revision > 0 else self.current_revision
-        return None if revision <= 0 or revision == self.read_revision else revision
 
     def record(self, packed: int) -> bytes:
         """Return the record of a change.
@@ -258,9 +240,24 @@ class Store:
         self._previous_bytes += len(record)
         return parse_record(record)
 
-    def cached_record(self, packed: int) -> bytes | None:
-        """Like ``scanned_record``, but return None instead of waiting for the disk to read a large value."""
-        return self._young.get(packed) or self._old.get(packed) or self.engine.get_cached(key_of(packed))
+    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
+        """Return the first of these records without caching them; see ``RevisionsView.get_many``."""
+        young, old = self._young, self._old
+        known = [young.get(packed) or old.get(packed) for packed in versions]
+        missing = [key_of(versions[at]) for at in range(len(versions)) if known[at] is None]
+        stored = self.engine.get_many(missing, room_bytes, blocking_reads) if missing else []
+        stored.reverse()
+        records: list[bytes] = []
+        for record in known:
+            if record is None:
+                if not stored:
+                    break
+                record = stored.pop() or self.scanned_record(versions[len(records)])  # reports a missing one
+            records.append(record)
+            room_bytes -= len(record)
+            if room_bytes < 0:
+                break
+        return records
 
     def outline(self, packed: int) -> bytes:
         """Return the record of a change like ``scanned_record``, but perhaps without a large value."""
@@ -463,15 +460,6 @@ class Store:
         """Whether a compaction still has records to delete."""
         return self.compacted_revision < self.compact_revision
 
-    def hold(self, reader: object) -> None:
-        """Keep all records that are readable now, until ``reader`` removes itself from ``holds``.
-
-        Once a compaction has had to wait, new holds are ignored until it ends.  Otherwise readers could delay
-        it forever.
-        """
-        if not self._has_compaction_waited:
-            self.holds[reader] = self.compact_revision
-
     def compact_step(self, limit: int) -> bool:
         """Check the next ``limit`` records and delete the unreadable ones.  Return whether more remain.
 
@@ -484,9 +472,6 @@ class Store:
         if not self.is_compacting:
             return False
         if self.is_paused:
-            return True
-        if min(self.holds.values(), default=self.compact_revision) < self.compact_revision:
-            self._has_compaction_waited = True
             return True
         if not self._choose_target():
             return True
@@ -524,7 +509,6 @@ class Store:
         self._compact_cursor = cursor
         if is_done:
             self.compacted_revision = target
-            self._has_compaction_waited = False
         return self.is_compacting
 
     def _choose_target(self) -> bool:
@@ -694,10 +678,17 @@ class View:
         self.oldest_revision = revision
 
     def __enter__(self) -> "View":
-        self.check().held.add(self)
+        self.hold()
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        self.release()
+
+    def hold(self) -> None:
+        """Make compactions wait until ``release``."""
+        self.check().held.add(self)
+
+    def release(self) -> None:
         self.store.held.discard(self)
 
     def choose(self, revision: int) -> int:

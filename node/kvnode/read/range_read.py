@@ -1,215 +1,275 @@
-"""Serves Range requests from the store, at the current or an older revision.
+"""Reads ranges from a view of the store.
+
+``RangeRead`` reads every range, in steps.  A short range needs only one step, so it never yields.  Writes
+between the steps can't change the result, because the versions at a revision stay the same until they are
+compacted.  ``encode_key`` is a faster way for a single key.
 
 A response is joined from the bytes of the stored records.  A record is parsed only if the request needs a
 field of it: to sort by value, or to filter by create revision at an old revision.
 """
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterator
+from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
-from kvnode.base.steps import Step
-from kvnode.mvcc.errors import LongResponseError
-from kvnode.mvcc.records import encode_record, parse_record, varint
-from kvnode.mvcc.revision import MAIN_SHIFT, key_of
-from kvnode.mvcc.store import Store
+from kvnode.base.steps import Steps, finish
+from kvnode.mvcc.records import encode_record, parse_record
+from kvnode.mvcc.revision import MAIN_SHIFT
+from kvnode.mvcc.store import Store, View
+from kvnode.mvcc.stored import Batches, StoredPairs
+from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
+from kvnode.status import KvError
 
 __all__ = [
-    "SHORT_PAIRS",
-    "KeyVersion",
-    "RangeSlice",
-    "encode_ending",
-    "encode_pairs",
-    "encode_range",
-    "encode_slice",
+    "SHORT_BYTES",
+    "STEP_BYTES",
+    "STEP_KEYS",
+    "RangeRead",
+    "encode_key",
     "execute_range",
     "facts_of",
     "has_filter",
-    "is_by_key",
-    "sorted_rows",
+    "is_one_key",
+    "versions_at",
 ]
+
+#: A step walks at most this many keys, and reads about this many bytes.  Each takes about a millisecond.  Not
+#: ``Final``, so that tests can make the steps shorter.
+STEP_KEYS = 1000
+STEP_BYTES = 512 * 1024
+#: The first step may read the whole answer if it is this small.
+SHORT_BYTES = 4 * 2**20
+#: Memory for each pair that waits to be read or sorted, besides its key and value.
+_ROW_BYTES: Final = 128
 
 _NONE: Final = RangeRequest.SortOrder.NONE
 _DESCEND: Final = RangeRequest.SortOrder.DESCEND
 _BY_KEY: Final = RangeRequest.SortTarget.KEY
 _BY_VERSION: Final = RangeRequest.SortTarget.VERSION
 _BY_CREATE: Final = RangeRequest.SortTarget.CREATE
-_BY_MOD: Final = RangeRequest.SortTarget.MOD
-
-#: Ranges of up to this many pairs are read at once, even if the event loop has to wait for the disk.
-SHORT_PAIRS: Final = 8
+_BY_VALUE: Final = RangeRequest.SortTarget.VALUE
 
 #: A key and its packed revision.
 KeyVersion: TypeAlias = tuple[bytes, int]
+#: What a pair is sorted by, and the pair.
+_Row: TypeAlias = tuple[bytes | int, KeyVersion]
 
 
-class _Found(NamedTuple):
-    versions: list[KeyVersion]
-    total: int
-    has_more: bool
+def is_one_key(request: RangeRequest) -> bool:
+    """Whether ``encode_key`` can answer the request."""
+    return not request.range_end and not has_filter(request)
+
+
+def encode_key(view: View, request: RangeRequest) -> bytes:
+    """Return the serialized response for one key, without its header.  Raises as ``RangeRead``."""
+    store, key = view.store, request.key
+    begun_s = store.operations.clock()
+    revision = _choose(view, request)
+    packed = store.index.latest(key) if store.is_latest(revision) else store.index.at(key, revision)
+    answer = encode_ending(False, 1 if packed else 0)
+    if packed and not request.count_only:
+        record = _without_value(store, key, packed) if request.keys_only else store.record(packed)
+        answer = encode_repeated(KVS, [record]) + answer
+    _count_range(store, begun_s)
+    return answer
 
 
 def execute_range(store: Store, request: RangeRequest) -> RangeResponse:
-    """Return the response to a checked request.  Its header has the store's revision.
+    """Read a range without a pause.  The header has only the revision.  Raises as ``RangeRead``."""
+    read = RangeRead(store.view(), request)
+    finish(read.steps())
+    response = RangeResponse.FromString(b"".join(read.parts()))
+    response.header.revision = read.view.revision
+    return response
+
+
+class RangeRead:
+    """The reading of one range.  Run ``steps``, then take ``parts``.
+
+    Args:
+        view: where to read.
+        request: a checked request.
+        room_bytes: stop after the pair that takes the response above this size.
+        count: how many keys the range has, if the caller knows that.
 
     Raises:
         FutureRevisionError, CompactedError: the requested revision can't be read.
     """
-    response = RangeResponse.FromString(encode_range(store, request))
-    response.header.revision = store.read_revision
-    return response
 
+    def __init__(
+        self, view: View, request: RangeRequest, room_bytes: int = sys.maxsize, count: int | None = None
+    ) -> None:
+        self.view = view
+        self.request = request
+        self.revision = _choose(view, request)
+        self._room_bytes = room_bytes
+        self._count = count
+        #: The response's ``count`` and ``more``, after the last step.
+        self.count = 0
+        self.has_more = False
+        #: The pairs that were read so far: their serialized fields, size, versions, and the last key.
+        self.fields: list[bytes] = []
+        self.size_bytes = 0
+        self.stored = StoredPairs(KVS)
+        self.last_key = b""
+        self.is_on_disk = False
+        #: Whether the first step has found all keys that are needed.
+        self.is_short = True
+        #: How many pairs the response will have; too few while that is unknown.
+        self._pairs = 0
+        self._batches = Batches()
+        self._short_bytes = self._step_bytes = 0
+        #: Memory for the rows that are to be sorted, and for the keys of the last walk.
+        self._rows_bytes = self._walked_bytes = 0
 
-def encode_range(store: Store, request: RangeRequest, limit_bytes: int = sys.maxsize) -> bytes:
-    """Return the serialized response to a checked request, without its header.
+    @property
+    def held_bytes(self) -> int:
+        """The memory that this object and its steps hold."""
+        return self.size_bytes + self._rows_bytes + self._walked_bytes + 8 * len(self.stored.versions)
 
-    To complete it, put a serialized message with only the header in front.  Raises as ``execute_range``.
+    @property
+    def pair_bytes(self) -> int:
+        """The mean size of the pairs that were read so far."""
+        return self.size_bytes // max(1, len(self.stored.versions))
 
-    Raises:
-        LongResponseError: the response exceeds ``limit_bytes``, or must wait for the disk.  Never raised
-            without a limit.
-    """
-    operations = store.operations
-    operations.ranges += 1
-    begun_s = operations.clock()
-    try:
-        encoded = _encode_range(store, request, limit_bytes)
-    except LongResponseError:
-        operations.ranges -= 1
-        raise
-    except Exception:
-        operations.range_failed_s.observe(operations.clock() - begun_s)
-        raise
-    operations.range_s.observe(operations.clock() - begun_s)
-    return encoded
+    @property
+    def expected_bytes(self) -> int:
+        """The size of the response, if the other pairs are like those that were read so far."""
+        return max(self.size_bytes, self._pairs * self.pair_bytes)
 
+    def leave_on_disk(self) -> None:
+        """Drop ``fields``, and fill only ``stored`` from now on."""
+        if not self.request.keys_only:
+            self.is_on_disk = True
+            self.fields, self.size_bytes = [], 0
 
-def _encode_range(store: Store, request: RangeRequest, limit_bytes: int) -> bytes:
-    revision = request.revision
-    if revision > 0:
-        store.check_revision(revision)
-    found = _find(store, request, store.past_revision(revision), limit_bytes)
-    parts: list[bytes] = []
-    if not found.versions:
-        pass
-    elif len(found.versions) == 1 and not request.keys_only:
-        record = store.record(found.versions[0][1])
-        parts += (b"\x12", varint(len(record)), record)
-    else:
-        wanted = len(found.versions)
-        blocking_reads = wanted if wanted <= SHORT_PAIRS or limit_bytes == sys.maxsize else 0
-        pairs, count, _ = encode_pairs(store, found.versions, request.keys_only, limit_bytes, blocking_reads)
-        if count < wanted:
-            raise LongResponseError
-        parts.append(pairs)
-    parts.append(encode_ending(found.has_more, found.total))
-    return b"".join(parts)
+    def parts(self) -> list[bytes]:
+        """Return the serialized response in parts of whole fields, without its header."""
+        return [*self.fields, encode_ending(self.has_more, self.count)]
 
+    def steps(self, short_bytes: int = 0) -> Steps[None]:
+        """Read the range.  Values are read without a pause while the response stays within ``short_bytes``.
 
-def encode_ending(has_more: bool, count: int) -> bytes:
-    """Return the fields ``more`` and ``count`` of a serialized RangeResponse."""
-    return (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
+        Raises:
+            CompactedError: see ``View.check``.
+        """
+        request, store, revision = self.request, self.view.check(), self.revision
+        begun_s = store.operations.clock()
+        self._short_bytes = short_bytes
+        start = request.key
+        stop = stop_of(request.range_end) if request.range_end else start + b"\0"
+        limit = request.limit if request.limit > 0 else sys.maxsize
+        is_filtered = has_filter(request)
+        is_by_key = request.sort_target == _BY_KEY and not is_filtered
+        is_descending = request.sort_order == _DESCEND
+        # Only so many of the first keys can be in the response.
+        wanted = sys.maxsize
+        if request.count_only:
+            wanted = 0
+        elif is_by_key:
+            wanted = limit
+        elif request.sort_order == _NONE and not is_filtered:
+            wanted = (
+                limit + 1
+            )  # as in etcd: without a sort order, only one pair more than the limit is sorted
+        count = _known_count(store, start, stop, revision) if self._count is None else self._count
+        if count is not None:
+            wanted = min(wanted, count)
+            self._pairs = min(wanted, limit)
+        runs: list[list[_Row]] = []
+        found = 0
+        keys = STEP_KEYS if count is None else min(wanted, STEP_KEYS)
+        while keys:
+            versions, last = versions_at(
+                self.view.check(), start, stop, revision, keys, is_by_key and is_descending
+            )
+            chosen = versions[: max(wanted - found, 0)]
+            found += len(versions)
+            self._walked_bytes = len(last or b"") + _bytes_of(versions)
+            keys = STEP_KEYS if last is not None and (count is None or found < wanted) else 0
+            if keys:
+                self.is_short, self._short_bytes = False, 0
+            if is_by_key:
+                yield from self._add(chosen)
+            else:
+                runs.append((yield from self._sorted(chosen)))
+            if self.size_bytes > self._room_bytes:
+                break
+            if keys and last is not None:
+                start, stop = (start, last) if is_by_key and is_descending else (last + b"\0", stop)
+                self._step_bytes = 0
+                yield None
+        self.count = found if count is None else count
+        rows = sum([len(run) for run in runs])
+        self.has_more = not request.count_only and (self.count if is_by_key else rows) > limit
+        if runs:
+            self._pairs = min(rows, limit)
+            merged = merge(*runs, key=itemgetter(0), reverse=is_descending)
+            yield from self._add_sorted(islice(merged, self._pairs))
+        _count_range(self.view.store, begun_s)
 
+    def _add_sorted(self, rows: Iterator[_Row]) -> Steps[None]:
+        while len(self.stored.versions) < self._pairs and self.size_bytes <= self._room_bytes:
+            if not self.is_short:
+                yield None
+            yield from self._add([row[1] for row in islice(rows, STEP_KEYS)])
 
-class RangeSlice(NamedTuple):
-    """Some of a range's pairs, in order of key."""
+    def _add(self, versions: list[KeyVersion]) -> Steps[None]:
+        """Add pairs to the response."""
+        numbers = [packed for _, packed in versions]
+        at = 0
+        while at < len(versions) and self.size_bytes <= self._room_bytes:
+            if self._must_pause(self.expected_bytes):
+                yield self._batches.prefetch
+            store, end = self.view.check(), len(versions)
+            if not self.is_on_disk:
+                if self.request.keys_only:
+                    records = [_without_value(store, key, packed) for key, packed in versions]
+                else:
+                    room_bytes = min(STEP_BYTES, self._room_bytes - self.size_bytes)
+                    records = self._batches.read(store, numbers, at, room_bytes)
+                end = at + len(records)
+                self.fields.append(encode_repeated(KVS, records))
+                records.clear()
+                self.size_bytes += len(self.fields[-1])
+                self._step_bytes += len(self.fields[-1])
+            if end > at:
+                self.stored.versions.extend(numbers[at:end])
+                self.last_key = versions[end - 1][0]
+            at = end
 
-    #: The ``kvs`` field of a serialized RangeResponse.
-    encoded: bytes
-    size: int
-    #: Where the next slice starts, or None at the end of the range.
-    next_key: bytes | None
-    #: See ``encode_pairs``.
-    prefetch: Step
+    def _sorted(self, versions: list[KeyVersion]) -> Steps[list[_Row]]:
+        """Apply the filters, then sort.  Pairs that compare equal stay in key order."""
+        rows = _filtered(self.view.check(), self.request, versions)
+        self._rows_bytes += _bytes_of([row[1] for row in rows])
+        if self.request.sort_target == _BY_VALUE:
+            numbers = [row[1][1] for row in rows]
+            at = 0
+            while at < len(rows):
+                if self._must_pause(self._rows_bytes):
+                    yield self._batches.prefetch
+                for record in self._batches.read(self.view.check(), numbers, at, STEP_BYTES):
+                    rows[at] = (parse_record(record).value, rows[at][1])
+                    self._rows_bytes += len(record)
+                    self._step_bytes += len(record)
+                    at += 1
+        # Without a sort order, any target is sorted ascending.
+        rows.sort(key=itemgetter(0), reverse=self.request.sort_order == _DESCEND)
+        return rows
 
-
-def encode_slice(
-    store: Store,
-    start: bytes,
-    stop: bytes | None,
-    revision: int,
-    *,
-    limit: int,
-    limit_keys: int,
-    limit_bytes: int,
-    keys_only: bool = False,
-    blocking_reads: int = sys.maxsize,
-) -> RangeSlice:
-    """Return the first pairs of a range at ``revision``, if any of the first keys was live then.
-
-    Args:
-        store: where to read.
-        start: the first key.
-        stop: the exclusive upper bound; None: there is none.
-        revision: the revision to read at.
-        limit: the maximum number of pairs, above 0.
-        limit_keys: check at most this many keys, because most may have been created later.
-        limit_bytes: no pair is added once the slice is larger.
-        keys_only: leave the values out.
-        blocking_reads: see ``encode_pairs``.
-
-    Raises:
-        FutureRevisionError, CompactedError: the revision can't be read.
-    """
-    store.check_revision(revision)
-    versions, last_key = store.index.slice_at(start, stop, revision, limit_keys)
-    pairs, count, prefetch = encode_pairs(store, versions[:limit], keys_only, limit_bytes, blocking_reads)
-    if count < len(versions) or count == limit:
-        # Not the next key itself: it may be huge, and a stream keeps this while its client doesn't read.
-        return RangeSlice(pairs, count, versions[count - 1][0] + b"\0" if count else start, prefetch)
-    return RangeSlice(pairs, count, None if last_key is None else last_key + b"\0", None)
-
-
-def _find(store: Store, request: RangeRequest, revision: int | None, limit_bytes: int) -> _Found:
-    """Return the versions that belong in the response; ``revision`` is from ``Store.past_revision``."""
-    index = store.index
-    start, range_end = request.key, request.range_end
-    if not range_end:
-        packed = index.latest(start) if revision is None else index.at(start, revision)
-        versions: Iterable[KeyVersion] = [(start, packed)] if packed else []
-        count = 1 if packed else 0
-        if request.count_only or not packed:
-            return _Found([], count, False)
-        if not has_filter(request):
-            return _Found([(start, packed)], count, False)
-        stop: bytes | None = None
-    else:
-        stop = stop_of(range_end)
-        if stop is not None and stop <= start:
-            return _Found([], 0, False)
-        count = (
-            index.count(start, stop)
-            if revision is None
-            else index.count_at(start, stop, revision, limit_bytes)
+    def _must_pause(self, total_bytes: int) -> bool:
+        """Whether the step must end before it reads more of this many bytes."""
+        is_over = self._batches.prefetch is not None or (
+            self._step_bytes > STEP_BYTES // 2 and total_bytes > self._short_bytes
         )
-        if request.count_only or not count:
-            return _Found([], count, False)
-        is_reversed = is_by_key(request) and request.sort_order == _DESCEND
-        if revision is None:
-            versions = index.versions(start, stop, reverse=is_reversed, room_bytes=limit_bytes)
-        else:
-            versions = index.versions_at(start, stop, revision, reverse=is_reversed, room_bytes=limit_bytes)
-    limit = request.limit
-    if range_end and is_by_key(request):
-        if limit > 0:
-            return _Found(list(islice(versions, limit)), count, count > limit)
-        return _Found(list(versions), count, False)
-    if 0 < limit < count and request.sort_order == _NONE and not has_filter(request):
-        # As in etcd: if no sort order is given, only the first pairs up to the limit are sorted.
-        versions = islice(versions, limit + 1)
-    chosen = [(key, packed) for _, key, packed in sorted_rows(store, request, versions)]
-    if 0 < limit < len(chosen):
-        return _Found(chosen[:limit], count, True)
-    return _Found(chosen, count, False)
-
-
-def is_by_key(request: RangeRequest) -> bool:
-    """Whether the response has all keys of the range, in ascending or descending order."""
-    return request.sort_target == _BY_KEY and not has_filter(request)
+        if is_over:
+            self._step_bytes = self._short_bytes = 0
+        return is_over
 
 
 def has_filter(request: RangeRequest) -> bool:
@@ -222,69 +282,13 @@ def has_filter(request: RangeRequest) -> bool:
     )
 
 
-def sorted_rows(
-    store: Store, request: RangeRequest, versions: Iterable[KeyVersion]
-) -> list[tuple[bytes | int, bytes, int]]:
-    """Apply the filters, then sort.  Pairs that compare equal stay in key order.
-
-    Returns rows of (sort value, key, packed revision).
-    """
-    min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
-    min_create, max_create = request.min_create_revision, request.max_create_revision
-    target = request.sort_target
-    needs_facts = min_create or max_create or target in (_BY_VERSION, _BY_CREATE)
-    rows: list[tuple[bytes | int, bytes, int]] = []
-    for key, packed in versions:
-        mod = packed >> MAIN_SHIFT
-        if (max_mod and mod > max_mod) or (min_mod and mod < min_mod):
-            continue
-        create = version = 0
-        if needs_facts:
-            create, version, _ = facts_of(store, key, packed)
-            if (max_create and create > max_create) or (min_create and create < min_create):
-                continue
-        if target == _BY_KEY:
-            sort_by: bytes | int = key
-        elif target == _BY_VERSION:
-            sort_by = version
-        elif target == _BY_CREATE:
-            sort_by = create
-        elif target == _BY_MOD:
-            sort_by = mod
-        else:
-            sort_by = parse_record(store.scanned_record(packed)).value
-        rows.append((sort_by, key, packed))
-    # Without a sort order, any target but the key is sorted ascending.  The keys are ascending already.
-    if target != _BY_KEY or request.sort_order == _DESCEND:
-        rows.sort(key=itemgetter(0), reverse=request.sort_order == _DESCEND)
-    return rows
-
-
-def encode_pairs(
-    store: Store, versions: list[KeyVersion], keys_only: bool, limit_bytes: int, blocking_reads: int
-) -> tuple[bytes, int, Step]:
-    """Return the ``kvs`` field of a serialized RangeResponse, how many pairs it has, and perhaps a prefetch.
-
-    Stops after the record that takes the total above ``limit_bytes``.  Only the first ``blocking_reads``
-    records may wait for the disk.  If a later one would, this stops before it and returns a prefetch, which
-    the caller runs in a thread.  The kernel may drop the value again, so the next call must allow one
-    blocking read.
-    """
-    parts: list[bytes] = []
-    record: bytes | None
-    for count, (key, packed) in enumerate(versions):
-        if keys_only:
-            record = _without_value(store, key, packed)
-        else:
-            record = store.scanned_record(packed) if count < blocking_reads else store.cached_record(packed)
-        if record is None:
-            keys = map(key_of, map(itemgetter(1), versions[count:]))
-            return b"".join(parts), count, store.engine.plan_prefetch(keys)
-        parts += (b"\x12", varint(len(record)), record)
-        limit_bytes -= len(record)
-        if limit_bytes < 0:
-            break
-    return b"".join(parts), len(parts) // 3, None
+def versions_at(
+    store: Store, start: bytes, stop: bytes | None, revision: int, keys: int, reverse: bool = False
+) -> tuple[list[KeyVersion], bytes | None]:
+    """Like ``KeyIndex.slice_at``.  At the latest revision, or with 0, it need not pass deleted keys."""
+    if not revision or store.is_latest(revision):
+        return store.index.slice(start, stop, keys, reverse=reverse)
+    return store.index.slice_at(start, stop, revision, keys, reverse=reverse)
 
 
 def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
@@ -297,12 +301,56 @@ def facts_of(store: Store, key: bytes, packed: int) -> tuple[int, int, int]:
 
 
 def _without_value(store: Store, key: bytes, packed: int) -> bytes:
-    """Return the record without its value, from memory if it is the latest of its key."""
-    latest, create_revision, version = store.index.facts(key)
-    if latest == packed:
-        return encode_record(
-            key, create_revision, packed >> MAIN_SHIFT, version, b"", store.leases.get(key, 0)
-        )
-    message = parse_record(store.outline(packed))
-    message.ClearField("value")
-    return message.SerializeToString()
+    create_revision, version, lease = facts_of(store, key, packed)
+    return encode_record(key, create_revision, packed >> MAIN_SHIFT, version, b"", lease)
+
+
+def _known_count(store: Store, start: bytes, stop: bytes | None, revision: int) -> int | None:
+    """Return how many keys a range has, or None if only a walk can tell."""
+    if stop is not None and stop <= start:
+        return 0
+    index = store.index
+    return (
+        index.count(start, stop) if store.is_latest(revision) else index.known_count_at(start, stop, revision)
+    )
+
+
+def _filtered(store: Store, request: RangeRequest, versions: list[KeyVersion]) -> list[_Row]:
+    """Return the rows of the pairs that pass the filters.  To sort by value, the caller adds the values."""
+    min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
+    min_create, max_create = request.min_create_revision, request.max_create_revision
+    target = request.sort_target
+    needs_facts = bool(min_create or max_create) or target in (_BY_VERSION, _BY_CREATE)
+    rows: list[_Row] = []
+    for key, packed in versions:
+        mod = packed >> MAIN_SHIFT
+        if (max_mod and mod > max_mod) or (min_mod and mod < min_mod):
+            continue
+        create = version = 0
+        if needs_facts:
+            create, version, _ = facts_of(store, key, packed)
+            if (max_create and create > max_create) or (min_create and create < min_create):
+                continue
+        number = version if target == _BY_VERSION else create if target == _BY_CREATE else mod
+        rows.append((key if target == _BY_KEY else number, (key, packed)))
+    return rows
+
+
+def _bytes_of(versions: list[KeyVersion]) -> int:
+    return sum([_ROW_BYTES + len(key) for key, _ in versions])
+
+
+def _choose(view: View, request: RangeRequest) -> int:
+    """Return the revision to read.  If it can't be read, count a failed range."""
+    try:
+        return view.choose(request.revision)
+    except KvError:
+        view.store.operations.ranges += 1
+        view.store.operations.range_failed_s.observe(0.0)
+        raise
+
+
+def _count_range(store: Store, begun_s: float) -> None:
+    operations = store.operations
+    operations.ranges += 1
+    operations.range_s.observe(operations.clock() - begun_s)

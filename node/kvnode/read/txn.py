@@ -5,37 +5,35 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias
 
 from kvnode.base.steps import Steps
-from kvnode.mvcc.errors import LongResponseError
+from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT
-from kvnode.mvcc.store import Store
+from kvnode.mvcc.store import Store, View
+from kvnode.mvcc.wire import SUCCEEDED, encode_header, range_op_prefix
 from kvnode.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
-from kvnode.read.long_range import LONG_BYTES, LongRange, is_long
-from kvnode.read.range_read import encode_range, facts_of
+from kvnode.read import range_read
+from kvnode.read.range_read import RangeRead, encode_key, facts_of, is_one_key, versions_at
 from kvnode.read.ranges import stop_of
-from kvnode.status import KvError
+from kvnode.status import KvError, StatusCode
 
 __all__ = [
     "MAX_RESPONSE_BYTES",
-    "RANGE_BYTES",
-    "STEP_BYTES",
-    "STEP_KEYS",
+    "STEP_VALUES",
     "Branch",
     "Op",
     "RangeReader",
+    "TxnRead",
     "check_branch",
     "choose_branch",
     "holds",
 ]
 
-#: A step compares this many keys of a range, which takes a few milliseconds.
+#: A step compares this many keys of a range.
 STEP_KEYS: Final = 2000
 #: A step that reads values handles this many keys, because each value may have more than 1 MiB.
 STEP_VALUES: Final = 32
-#: A step ends once its ranges have returned this much.  A range of several keys counts for RANGE_BYTES more,
-#: because it may have read 1000 pairs and returned none.
-STEP_BYTES: Final = 2**20
-RANGE_BYTES: Final = 2**19
+#: A step reads at most this many ranges of several keys.  Each may walk many keys and return none.
+SHORT_RANGES: Final = 4
 #: Once the ranges of a transaction that writes have returned so much, the others are not read.
 MAX_RESPONSE_BYTES: Final = 128 * 2**20
 # Looked up once, because getting an enum value from its message takes longer than the comparison.
@@ -48,6 +46,13 @@ _EQUAL: Final = Compare.CompareResult.EQUAL
 _GREATER: Final = Compare.CompareResult.GREATER
 _LESS: Final = Compare.CompareResult.LESS
 _NOT_EQUAL: Final = Compare.CompareResult.NOT_EQUAL
+
+
+class RangesTooLargeError(KvError):
+    """The ranges of a read-only txn return the same data many times."""
+
+    code = StatusCode.RESOURCE_EXHAUSTED
+    text = "response is too large"
 
 
 class Branch(NamedTuple):
@@ -67,7 +72,7 @@ def choose_branch(store: Store, request: TxnRequest, revision: int = 0) -> Steps
     Args:
         store: where to read.
         request: a checked transaction.
-        revision: the revision to compare at; 0 for the current one, which must not change between steps.
+        revision: the revision to compare at; 0 for the latest one, which must not change between steps.
     """
     succeeded = True
     for place, compare in enumerate(request.compare):
@@ -91,10 +96,10 @@ def choose_branch(store: Store, request: TxnRequest, revision: int = 0) -> Steps
 
 
 def holds(store: Store, compare: Compare, revision: int = 0) -> bool:
-    """Evaluate a comparison of one key at ``revision``; 0 for the current one."""
-    past = store.past_revision(revision)
+    """Evaluate a comparison of one key at ``revision``; 0 for the latest one."""
     key = compare.key
-    packed = store.index.latest(key) if past is None else store.index.at(key, past)
+    is_latest = not revision or store.is_latest(revision)
+    packed = store.index.latest(key) if is_latest else store.index.at(key, revision)
     return _holds(store, compare, key, packed)
 
 
@@ -117,12 +122,17 @@ def check_branch(
             if refusal is not None:
                 raise refusal
         elif type(op) is RangeRequest:
-            revision = op.revision
-            # Unlike in a plain range, a negative revision does not mean the current one.
-            if revision:
-                store.check_revision(revision)
+            if op.revision:
+                _check_revision(store.writer_view(), op.revision)
         elif type(op) is Branch:
             check_branch(store, op, put_refusal)
+
+
+def _check_revision(view: View, revision: int) -> None:
+    # Unlike in a plain range, a negative revision does not mean the current one.
+    if revision and revision < view.compact_revision:
+        raise CompactedError
+    view.choose(revision)
 
 
 class RangeReader:
@@ -138,51 +148,93 @@ class RangeReader:
         #: What is left; if this is negative, ranges are missing.
         self.room_bytes = room_bytes
         self._step_bytes = 0
-        #: The range that is being read, if it is long.
-        self.reading: LongRange | None = None
+        #: The range that is being read.
+        self.reading: RangeRead | None = None
 
-    def read(self, request: RangeRequest) -> Steps[list[bytes]]:
-        """Return the serialized response to a checked request in whole fields, without its header."""
+    def read(self, request: RangeRequest, view: View | None = None) -> Steps[list[bytes]]:
+        """Return the serialized response to a checked request in whole fields, without its header.
+
+        Without a view, the response includes the changes of the open transaction.
+        """
         if self.room_bytes < 0:
             return []
-        if self._step_bytes > STEP_BYTES:
+        short_bytes = range_read.SHORT_BYTES
+        if self._step_bytes >= short_bytes:
             self._step_bytes = 0
             yield None
-        store = self._store
-        parts = [] if is_long(store, request) else _short_parts(store, request)
-        if not parts:
-            reading = self.reading = LongRange(store, request)
-            while not reading.step(store) and reading.size_bytes <= self.room_bytes:
-                yield reading.prefetch
-            store.operations.ranges += 1
-            parts = reading.parts(b"")
-            self.reading = None
+        view = view or self._store.writer_view()
+        if is_one_key(request):
+            parts = [encode_key(view, request)]
+        else:
+            self.reading = RangeRead(view, request, self.room_bytes)
+            yield from self.reading.steps(short_bytes - self._step_bytes)
+            parts, self.reading = self.reading.parts(), None
+            self._step_bytes += short_bytes // SHORT_RANGES
         size_bytes = sum(map(len, parts))
         self.room_bytes -= size_bytes
-        self._step_bytes += size_bytes + (RANGE_BYTES if request.range_end else 0)
+        self._step_bytes += size_bytes
         return parts
 
 
-def _short_parts(store: Store, request: RangeRequest) -> list[bytes]:
-    """Return the response in one part, or no part if it is longer than expected."""
-    try:
-        return [encode_range(store, request, LONG_BYTES)]
-    except LongResponseError:
-        return []
+class TxnRead:
+    """The reading of a checked transaction of only ranges, with the methods of ``RangeRead``.
+
+    The caller must hold the view between the steps, and begin again if a snapshot replaces the state.
+    """
+
+    def __init__(self, view: View, request: TxnRequest) -> None:
+        self.view = view
+        self.request = request
+        # Enough to read everything once.  Without a limit, 128 ranges could each return all data.
+        self._reader = RangeReader(view.store, view.store.retained_bytes + MAX_RESPONSE_BYTES)
+        self._parts: list[bytes] = []
+        self.size_bytes = 0
+
+    @property
+    def held_bytes(self) -> int:
+        reading = self._reader.reading
+        return self.size_bytes + (reading.held_bytes if reading else 0)
+
+    @property
+    def is_short(self) -> bool:
+        reading, ranges = self._reader.reading, max(len(self.request.success), len(self.request.failure))
+        return ranges <= SHORT_RANGES and (reading is None or reading.is_short)
+
+    def parts(self) -> list[bytes]:
+        return self._parts
+
+    def steps(self) -> Steps[None]:
+        """Read the transaction.
+
+        Raises:
+            FutureRevisionError, CompactedError: a range's revision can't be read.
+            RangesTooLargeError: the response would be much larger than the store.
+        """
+        view = self.view
+        branch = yield from choose_branch(view.store, self.request, view.revision)
+        ranges = [op for op in branch.ops if isinstance(op, RangeRequest)]
+        for op in ranges:
+            _check_revision(view, op.revision)
+        if branch.succeeded:
+            self._parts.append(SUCCEEDED)
+        # Within a transaction, a header has only the revision.
+        header = encode_header(view.revision)
+        for op in ranges:
+            parts = yield from self._reader.read(op, view)
+            if self._reader.room_bytes < 0:
+                raise RangesTooLargeError
+            size_bytes = len(header) + sum(map(len, parts))
+            self._parts += (range_op_prefix(size_bytes) + header, *parts)
+            self.size_bytes += size_bytes
 
 
 def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
     """Compare all keys of a range; an empty range is compared like a missing key."""
-    index = store.index
     start, stop = compare.key, stop_of(compare.range_end)
     has_key = False
     step_keys = STEP_VALUES if compare.target == _VALUE else STEP_KEYS
     while stop is None or start < stop:
-        past = store.past_revision(revision)
-        if past is None:
-            versions, last = index.slice(start, stop, step_keys)
-        else:
-            versions, last = index.slice_at(start, stop, past, step_keys)
+        versions, last = versions_at(store, start, stop, revision, step_keys)
         for key, packed in versions:
             has_key = True
             if not _holds(store, compare, key, packed):

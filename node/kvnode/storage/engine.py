@@ -152,9 +152,6 @@ class Engine(RevisionsView, Protocol):
     def outline(self, key: bytes) -> tuple[bytes, int]:
         """Return a record like ``outlines``, and its whole size; nothing and 0 if there is none."""
 
-    def get_cached(self, key: bytes) -> bytes | None:
-        """Like ``get``, but return None instead of waiting for the disk to read a large value."""
-
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         """Return a call that reads the large values of the first keys into the kernel's cache.
 

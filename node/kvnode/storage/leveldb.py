@@ -300,12 +300,6 @@ class LevelDbEngine(LevelDbView):
             return b"", 0
         return without_value(record) if is_reference(key, record) else (record, len(record))
 
-    def get_cached(self, key: bytes) -> bytes | None:
-        record = self._stored(key)
-        if record is not None and is_reference(key, record):
-            return self._with_value(self._reader, record, may_wait=False) or None
-        return record
-
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
         return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])

@@ -34,10 +34,9 @@ from kvnode.apply.checks import (
 )
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
-from kvnode.apply.txn import check_comparisons, execute_read_txn
+from kvnode.apply.txn import check_comparisons
 from kvnode.apply.updates import read_put, read_puts
 from kvnode.apply.written import Written
-from kvnode.mvcc.errors import LongResponseError
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
@@ -48,9 +47,7 @@ from kvnode.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from kvnode.read.long_range import LONG_BYTES, is_long
-from kvnode.read.long_txn import is_long_txn
-from kvnode.read.range_read import encode_range
+from kvnode.read.range_read import encode_key, is_one_key
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError
 
@@ -69,9 +66,6 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
-        #: For ranges that looked short, but were larger or had to wait for the disk.  They have their own
-        #: queue, so that they don't wait behind a huge range.
-        self._misjudged_ranges = LongRanges(gate)
         self._copying = CopyingWrites(gate.member.config.request_timeout_s, gate.member.memory.writes_bytes)
         self._large = LargeResponses(gate)
         self._max_txn_ops = gate.member.config.max_txn_ops
@@ -104,17 +98,11 @@ class KvService:
         def execute() -> bytes | None:
             # Nothing can change users or roles between this check and the end of a short read.
             check()
+            if not is_one_key(request):
+                return self._long_ranges.read(call, request, check)
             # Get the store only now: a snapshot may have replaced the state while the read waited.
-            store = self._member.applier.store
-            if request.range_end and is_long(store, request):
-                self._long_ranges.begin(call, request, check)
-                return None
-            try:
-                answer = encode_range(store, request, LONG_BYTES)
-            except LongResponseError:
-                self._misjudged_ranges.begin(call, request, check)
-                return None
-            return self._gate.encoded_header(store.current_revision) + answer
+            view = self._member.applier.store.view()
+            return self._gate.encoded_header(view.revision) + encode_key(view, request)
 
         self._read(payload, call, execute, request.serializable)
 
@@ -175,17 +163,7 @@ class KvService:
 
         def execute() -> bytes | None:
             check()
-            store = self._member.applier.store
-            if is_long_txn(store, request):
-                self._long_ranges.begin(call, request, check)
-                return None
-            try:
-                response = execute_read_txn(store, request, LONG_BYTES)
-            except LongResponseError:
-                self._misjudged_ranges.begin(call, request, check)
-                return None
-            self._gate.fill(response.header)
-            return response.SerializeToString()
+            return self._long_ranges.read(call, request, check)
 
         self._read(payload, call, execute, _is_serializable(request))
 

@@ -3,15 +3,15 @@
 A response may have stubs in place of previous pairs (``Store.previous_pair``).  Those are sent from disk.
 """
 
-import asyncio
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from kvnode.api.from_disk import FromDisk, Part
 from kvnode.api.gate import Gate
 from kvnode.api.port import UnaryCall
+from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
-from kvnode.base.turn import Turn
 from kvnode.mvcc.records import varint
 from kvnode.mvcc.stored import Records, StoredPairs
 from kvnode.pb.kv_pb2 import KeyValue
@@ -34,8 +34,7 @@ class LargeResponses:
     """The unfinished responses of one member."""
 
     def __init__(self, gate: Gate) -> None:
-        self._turn = Turn()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._unfinished = 0
         self._from_disk = FromDisk(gate)
 
     def reply(self, response: Any, call: UnaryCall) -> None:
@@ -47,22 +46,19 @@ class LargeResponses:
             note = f"the write was applied at revision {response.header.revision}, but its answer failed: "
             held_bytes = 2 * response.ByteSize() + count * STUB_BYTES
             self._from_disk.reply(call, _serialize(response, records), records, held_bytes, note)
-        elif count <= FEW_PAIRS or len(self._tasks) >= LIMIT_COUNT:
+        elif count <= FEW_PAIRS or self._unfinished >= LIMIT_COUNT:
             call.reply(response.SerializeToString())
         else:
-            task = asyncio.create_task(self._reply_in_steps(response, call))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._unfinished += 1
+            this_scheduler().start(_serialize(response, None), Priority.CLIENT, partial(self._send, call))
 
-    async def _reply_in_steps(self, response: Any, call: UnaryCall) -> None:
-        try:
-            parts: list[Any] = [b""]
-            for _ in _serialize(response, None, parts):
-                await self._turn.next()
-            call.reply(parts[0], parts[1:])
-        except Exception as error:
-            refusal = unexpected(error, "a large response")
+    def _send(self, call: UnaryCall, parts: list[bytes] | Exception) -> None:
+        self._unfinished -= 1
+        if isinstance(parts, Exception):
+            refusal = unexpected(parts, "a large response")
             call.fail(refusal.code, refusal.message)
+        else:
+            call.reply(parts[0], parts[1:])
 
 
 def _pairs_in(response: TxnResponse | DeleteRangeResponse | PutResponse) -> Iterator[Sequence[KeyValue]]:
@@ -80,9 +76,9 @@ def _pairs_in(response: TxnResponse | DeleteRangeResponse | PutResponse) -> Iter
                 yield from _pairs_in(getattr(op, which))
 
 
-def _serialize(message: Any, records: Records | None, parts: list[Part] | None = None) -> Steps[list[Part]]:
-    """Add a message's fields to ``parts``, one pair in each step."""
-    parts = parts or [b""]
+def _serialize(message: Any, records: Records | None) -> Steps[list[Part]]:
+    """Return a message's fields, one pair in each step."""
+    parts: list[Part] = [b""]
     for field, value in message.ListFields():
         if field.message_type is None:
             _add(parts, type(message)(**{field.name: value}).SerializeToString())

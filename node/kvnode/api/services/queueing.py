@@ -23,7 +23,7 @@ from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.checks import check_range, check_txn
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER
-from kvnode.base.turn import SHORT_TURN_S, Turn
+from kvnode.base.scheduler import this_scheduler
 from kvnode.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -35,8 +35,6 @@ from kvnode.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from kvnode.read.long_range import is_long
-from kvnode.read.range_read import execute_range
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError, StatusCode
 from kvnode.storage.keyspace import prefix_end
@@ -82,7 +80,6 @@ class Queueing:
         self._leases = leases
         self.contenders = Contenders(gate.member)
         self._long_ranges = LongRanges(gate)
-        self._turn = Turn(SHORT_TURN_S)
         #: Tasks that may outlive their call; the event loop itself has only weak references to them.
         self._remaining: set[asyncio.Task[object]] = set()
 
@@ -148,7 +145,7 @@ class Queueing:
     async def read(
         self, request: RangeRequest, call: Call, check: Callable[[], None] | None = None
     ) -> RangeResponse:
-        """Read linearizably.  The header has only the current revision.
+        """Read linearizably.
 
         ``check`` replaces the check of the call's credentials.
         """
@@ -178,14 +175,13 @@ class Queueing:
         await self._gate.confirm_linearizable()
         if request.range_end:
             # One round confirms thousands of reads, and each may sort a thousand keys.
-            await self._turn.next()
+            await this_scheduler().turn.next()
         check()
-        if not is_long(self._member.applier.store, request):
-            return execute_range(self._member.applier.store, request)
         # The name may be a prefix of all keys, and finding the oldest of 100,000 takes a second.
         reading = AwaitedCall(call)
-        self._long_ranges.begin(reading, request, check)
-        return RangeResponse.FromString(await reading.answer)
+        return RangeResponse.FromString(
+            self._long_ranges.read(reading, request, check) or await reading.answer
+        )
 
     async def _leave_when_taken(self, prefix: bytes, key: bytes, taking: asyncio.Task[TxnResponse]) -> None:
         try:

@@ -234,10 +234,6 @@ class MemoryEngine(_View):
         record = self.get(key) or b""
         return record, len(record)
 
-    def get_cached(self, key: bytes) -> bytes | None:
-        """Treat some records as if the kernel never kept them, so that all tests of lists meet that case."""
-        return self.get(key) if zlib.crc32(key) % 16 else None
-
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
 

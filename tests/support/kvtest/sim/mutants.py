@@ -499,9 +499,9 @@ MUTANTS = (
     Mutant(
         "half-a-command-is-read",
         "answers reads while a command is only partly applied",
-        "kvnode.mvcc.store:Store.past_revision",
-        "if self.is_paused:",
-        "if False:",
+        "kvnode.mvcc.store:Store.is_latest",
+        "return revision ==",
+        "return (self.is_paused and revision == self.current_revision) or revision ==",
     ),
     Mutant(
         "watch-ahead-of-batch",

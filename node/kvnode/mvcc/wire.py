@@ -1,0 +1,58 @@
+"""Encodes the fields of responses without message objects, so that stored records are never parsed.
+
+A serialized message is its fields one after the other.  Each begins with a tag: ``number << 3 | 2`` for bytes
+and messages, ``number << 3`` for numbers.  ``records`` encodes the records and events themselves.
+"""
+
+from typing import Final
+
+from kvnode.mvcc.records import varint
+
+__all__ = [
+    "EVENTS",
+    "KVS",
+    "SUCCEEDED",
+    "encode_ending",
+    "encode_header",
+    "encode_repeated",
+    "range_op_prefix",
+    "stream_prefix",
+]
+
+#: The tags of ``RangeResponse.kvs`` and ``WatchResponse.events``.
+KVS: Final = b"\x12"
+EVENTS: Final = b"\x5a"
+#: The whole field ``TxnResponse.succeeded``, if it is true.
+SUCCEEDED: Final = b"\x10\x01"
+
+
+def encode_header(revision: int, ids: bytes = b"", term: int = 0) -> bytes:
+    """Return the field ``header`` of any response.  ``ids`` are the serialized IDs of cluster and member."""
+    header = b"%b\x18%b%b" % (ids, varint(revision), b"\x20" + varint(term) if term else b"")
+    return b"\x0a%b%b" % (varint(len(header)), header)
+
+
+def encode_repeated(tag: bytes, messages: list[bytes]) -> bytes:
+    """Return a repeated field of serialized messages."""
+    parts: list[bytes] = []
+    for message in messages:
+        parts.append(tag)
+        parts.append(varint(len(message)))
+        parts.append(message)
+    return b"".join(parts)
+
+
+def encode_ending(has_more: bool, count: int) -> bytes:
+    """Return the fields ``more`` and ``count`` of a RangeResponse."""
+    return (b"\x18\x01" if has_more else b"") + (b"\x20" + varint(count) if count else b"")
+
+
+def range_op_prefix(size_bytes: int) -> bytes:
+    """Return what comes before a RangeResponse of this size in a TxnResponse."""
+    inner = b"\x0a" + varint(size_bytes)
+    return b"\x1a" + varint(len(inner) + size_bytes) + inner
+
+
+def stream_prefix(size_bytes: int) -> bytes:
+    """Return what comes before a RangeResponse of this size in a RangeStreamResponse."""
+    return b"\x0a" + varint(size_bytes)
