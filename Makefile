@@ -187,6 +187,7 @@ bench-console: compiled ## measure the console in Chromium, on kvcluster and etc
 bench-tools: compiled $(VENV)/.tools
 	@tests/need bench go
 	tests/kube/kube build etcd
+	tests/kube/kube build etcd37
 
 overload: compiled ## flood members with requests and with clients that read no answers; takes five minutes
 	PYTHONPATH=node:tests/support $(BIN)/python tests/bench/overload.py
