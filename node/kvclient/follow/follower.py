@@ -25,6 +25,7 @@ from kvclient.follow.passing import Passing
 from kvclient.follow.relays import Relays
 from kvclient.follow.steps import Steps
 from kvclient.follow.switching import Switch, compare, lift_fence
+from kvclient.follow.voters import prefer_voter
 
 __all__ = ["Follower"]
 
@@ -125,6 +126,7 @@ class Follower:
 
     async def _attempt(self) -> None:
         source, status = self._source, await self._status()
+        await prefer_voter(self._target)
         header = await current(source)
         if (header.cluster_id, header.revision) == (status.header.cluster_id, 1):
             raise FollowError("a cluster can't follow itself: --from and --endpoints name the same one")

@@ -1,0 +1,26 @@
+"""A cluster that has a reader follows a source."""
+
+from collections.abc import Callable
+
+from kvclient.aio import Client
+from kvtest.following import TIMEOUT_S, following
+from kvtest.processes import ClusterProcesses
+
+
+async def test_the_follower_prefers_a_voter_and_the_reader_passes_writes_on(
+    start: Callable[..., ClusterProcesses],
+) -> None:
+    old, new = start(), start()
+    urls = [new.add_reader().client_url, new[0].client_url]
+    async with (
+        Client(old.endpoints, timeout_s=TIMEOUT_S) as source,
+        Client(urls, timeout_s=TIMEOUT_S, dial_timeout_s=TIMEOUT_S) as target,
+        Client(urls[0], timeout_s=TIMEOUT_S) as reader,
+    ):
+        await source.put("before", "1")
+        async with following(source, target):
+            answering_id = (await target.range("before")).header.member_id
+            assert answering_id == new[0].status().header.member_id
+            revision = (await reader.put("passed", "on")).header.revision
+            for client in (source, reader):
+                assert (await client.range("passed")).kvs[0].mod_revision == revision
