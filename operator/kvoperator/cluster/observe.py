@@ -133,7 +133,7 @@ async def observe(
 ) -> Observed:
     """What Kubernetes and the members know about the cluster."""
     observed = await observe_objects(kube, cluster, default_images, now_s)
-    observed = replace(observed, readers=await observe_readers(kube, cluster, spec.readers, now_s))
+    observed = replace(observed, readers=await observe_readers(kube, observed, spec.readers, now_s))
     spec = replace(spec, has_new_defaults=observed.has_new_defaults)
     observed = replace(observed, tls=await observe_tls(kube, spec, observed))
     spec = replace(spec, transport=next_transport(spec, observed, now_s))

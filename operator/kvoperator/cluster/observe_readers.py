@@ -1,11 +1,12 @@
 """Reads the readers' StatefulSet and pods. A cluster without readers costs no request to the API server."""
 
 from dataclasses import replace
+from typing import Any
 
 from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeReader, Manifest
 from kvoperator.clients.objects import pod_from
 from kvoperator.model import names
-from kvoperator.model.observed import ObservedReaders
+from kvoperator.model.observed import ChildKind, Observed, ObservedReaders
 from kvoperator.model.readers import (
     ANNOTATION_REFUSAL,
     MAX_READERS,
@@ -18,11 +19,16 @@ from kvoperator.model.readers import (
 __all__ = ["observe_readers"]
 
 
-async def observe_readers(kube: KubeReader, cluster: Manifest, wanted: int, now_s: float) -> ObservedReaders:
-    name, namespace = cluster["metadata"]["name"], cluster["metadata"]["namespace"]
+async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now_s: float) -> ObservedReaders:
+    name, namespace = observed.name, observed.namespace
+    is_expected = wanted > 0 or "readers" in observed.status.sections
+    # If the status was lost, the headless Service still tells: it selects readers until the last is gone.
+    service: Any = observed.children.get(ChildKind.HEADLESS_SERVICE)
+    if not is_expected and service and service["spec"].get("selector") == names.selector_labels(name):
+        return ObservedReaders()
     stem, selector = workload_name(name), reader_selector(name) | everyone_labels(name)
     listed = await kube.list(PODS, namespace, labels=selector, stem=stem)
-    if not (wanted or listed or (cluster.get("status") or {}).get("readers")):
+    if not (is_expected or listed):
         return ObservedReaders()
     workload = await kube.get(STATEFUL_SETS, namespace, stem)
     by_name = {one["metadata"]["name"]: one for one in listed}
