@@ -281,6 +281,40 @@ async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
     assert len(steps) >= 5
 
 
+async def test_a_large_answer_of_large_values_is_not_built_in_memory(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(KEYS):
+        await served.put(b"k%03d" % number, b"%05d" % number * 1000)
+    before = await served.client.kv("KV/Range", EVERYTHING)
+    monkeypatch.setattr(long_ranges, "FROM_DISK_BYTES", KEYS * 4000)
+    monkeypatch.setattr(long_ranges, "sender_in_parts", lambda _: True)  # for the transport that has none
+    reads = before_each_step(monkeypatch)
+    assert await served.client.kv("KV/Range", EVERYTHING) == before
+    assert reads[-1].is_on_disk
+    await eventually(lambda: served.member.memory.answers.held_bytes == 0, what="nothing stays charged")
+
+
+async def test_a_range_begins_again_if_the_store_is_replaced(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fill(served)
+    before = await served.client.kv("KV/Range", EVERYTHING)
+    applier = served.member.applier
+    old, new = applier.store, Store(applier.engine)
+
+    def replace() -> None:
+        old.replacement = applier.store = new
+
+    reads = before_each_step(
+        monkeypatch, lambda step: step == 1 and asyncio.get_running_loop().call_soon(replace)
+    )
+    assert await served.client.kv("KV/Range", EVERYTHING) == before
+    assert reads[0] is not reads[-1]
+    assert not old.held
+    assert not new.held
+
+
 async def test_a_txn_may_read_all_data_once_but_not_many_times(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

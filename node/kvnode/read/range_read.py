@@ -197,7 +197,8 @@ class RangeRead:
             if is_by_key:
                 yield from self._add(chosen)
             else:
-                runs.append((yield from self._sorted(chosen)))
+                run = yield from self._sorted(chosen)
+                runs.append(run)
             if self.size_bytes > self._room_bytes:
                 break
             if keys and last is not None:
@@ -205,7 +206,7 @@ class RangeRead:
                 self._step_bytes = 0
                 yield None
         self.count = found if count is None else count
-        rows = sum([len(run) for run in runs])
+        rows = sum(map(len, runs))
         self.has_more = not request.count_only and (self.count if is_by_key else rows) > limit
         if runs:
             self._pairs = min(rows, limit)
