@@ -282,15 +282,15 @@ async def test_the_event_loop_runs_on_when_a_transfer_breaks_during_a_slow_sync(
 
 
 async def test_a_transfer_that_breaks_while_a_long_command_runs_leaves_no_state_behind(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = await Member.start(config(tmp_path), Silence())  # type: ignore[arg-type]
     message, chunks = Leader(member).message(30)
-    member.consensus.applying.is_busy = True
+    monkeypatch.setattr(type(member.consensus.applying), "is_busy", True)
     receiving = asyncio.create_task(member.snapshots.receive(message, arriving(chunks)))
     await until(lambda: member.stats.state_save_s.total > 0)
     receiving.cancel()
     await asyncio.wait({receiving}, timeout=60)
-    member.consensus.applying.is_busy = False
+    monkeypatch.undo()
     await member.stop()
     assert len(list(tmp_path.glob("state-*"))) == 1
