@@ -127,8 +127,7 @@ class LongRanges:
             except StopIteration:
                 self._remove_first(queue)
             except Exception as error:  # the other readings must go on
-                refusal = refusal_for(error, "a long range")
-                reading.call.fail(refusal.code, refusal.message)
+                _fail(reading.call, error)
                 self._remove_first(queue)
             del reading
             if not queue.readings:
@@ -202,6 +201,12 @@ def _begin(view: View, request: RangeRequest | TxnRequest) -> tuple[RangeRead | 
         return txn, txn.steps()
     read = RangeRead(view, request)
     return read, read.steps(range_read.SHORT_BYTES)
+
+
+def _fail(call: UnaryCall, error: Exception) -> None:
+    # The caller must not keep the error in a variable: its traceback holds the unfinished answer.
+    refusal = refusal_for(error, "a long range")
+    call.fail(refusal.code, refusal.message)
 
 
 def _is_faster_from_disk(read: RangeRead, call: UnaryCall) -> bool:
