@@ -8,6 +8,7 @@ from hpack import Decoder
 from hpack.exceptions import HPACKError
 from kvnode.api.port import StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.api.server import Services
+from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
 from kvnode.rpc.closing import Closing
 from kvnode.rpc.gateway.routes import message_types
@@ -133,7 +134,7 @@ class _Site:
         methods = [UnaryMethod(_TXN, self._unary), StreamMethod(_WATCH, self._stream, "bidi_stream")]
         self.server = HttpServer()
         # Without a time limit, a slow machine doesn't change how much is read before an answer begins.
-        self.server.turn = Turn(math.inf)
+        this_scheduler().turn = Turn(math.inf)
         self.services = Services(LocalMember())
         gateway = Gateway(methods, stats, max_request_bytes=2**20)
         self.server.member_started(self.services.probes, lambda: b"metrics", gateway.serve)
