@@ -10,6 +10,7 @@ import ssl
 import statistics
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -114,8 +115,10 @@ async def objects(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator
             yield count, figures | await restarted(cluster)
 
 
-async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """One member, and a client that lists x objects of 5 kB in several ways.
+async def lists(
+    command: str, directory: Path, sizes: Sizes, object_bytes: int = 5000
+) -> AsyncGenerator[Measured, None]:
+    """One member, and a client that lists x objects in several ways.
 
     An undecoded stream shows the server's pace. At the end, all objects are written again in random order.
     """
@@ -132,14 +135,14 @@ async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[M
             request.revision = request.revision or page.header.revision
 
     def put_shuffled(number: int) -> bytes:
-        return _put_object(order[number], 5000)
+        return _put_object(order[number], object_bytes)
 
     with running_cluster(command, 1, directory) as cluster:
         await until_ready(cluster)
         async with connected(cluster.endpoints[0]) as [client]:
             stream = functools.partial(read_stream, client, KV + "RangeStream", everything)
             for count in sizes.lists:
-                await _store([client], 0, count, 5000)
+                await _store([client], 0, count, object_bytes)
                 reads: dict[str, Callable[[], Awaitable[None]]] = {
                     "pages_ms": functools.partial(read_pages, client, count),
                     "pages_without_read_ahead_ms": read_unpredictable_pages,
@@ -153,6 +156,11 @@ async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[M
                 for name in ("one_answer_ms", "undecoded_stream_ms"):
                     figures[f"shuffled_{name}"] = await _median_s(reads[name], 7) * 1e3
                 yield count, figures
+
+
+def large_lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """Like ``lists``, with objects of 20 kB. Only pages of this size gain from reading ahead."""
+    return lists(command, directory, replace(sizes, lists=sizes.large_lists), 20_000)
 
 
 async def listed_keys(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:

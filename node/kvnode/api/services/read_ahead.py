@@ -2,7 +2,7 @@
 
 A kube-apiserver asks for the keys after the last one it has, at the revision of the first page.  That answer
 can't change, so it can be read ahead.  Clients that don't go on waste at most one page every ``KEEP_S``.
-``make bench-growth SWEEPS=lists`` measures pages with and without it.
+``make bench-growth SWEEPS=large-lists`` measures pages with and without it.
 """
 
 import asyncio
