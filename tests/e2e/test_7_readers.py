@@ -18,13 +18,15 @@ CLIENTS = "reader-clients"
 @pytest.fixture
 def cluster(workload: Kubernetes, timeline: Timeline) -> Iterator[Cluster]:
     found = Cluster(kubernetes=workload, name="wide")
+    # On a busy machine, a slow sync must not count as a stalled disk, which would fail writes.
+    settings = ("ETCD_DISK_STALL_TIMEOUT", "ETCD_FEATURE_LEVEL_DELAY")
     with timeline.step("KVCluster wide, 3 voters"):
         found.create(
             storage={"size": "1Gi", "retention": {"whenDeleted": "Delete"}},
             # A busy machine must not cause an election, which would fail writes.
             config={"electionTimeoutMilliseconds": 5000},
             resources={"requests": {"cpu": "10m", "memory": "64Mi"}},
-            podTemplate={"spec": {"env": [{"name": "ETCD_FEATURE_LEVEL_DELAY", "value": "0s"}]}},
+            podTemplate={"spec": {"env": [{"name": name, "value": "0s"} for name in settings]}},
         )
         found.wait_settled(3, 300)
     yield found
@@ -86,11 +88,13 @@ def test_readers_come_die_and_go_without_a_failed_write_or_a_missed_event(
 
     with timeline.step("a killed reader serves again"):
         name = readers[seen["watching"]]
-        faults.kill_pod(kubernetes.get("pod", name)["metadata"]["uid"])
+        pod = kubernetes.get("pod", name)
+        restarts = pod["status"]["containerStatuses"][0]["restartCount"]
+        faults.kill_pod(pod["metadata"]["uid"])
 
         def is_back() -> bool:
             container = kubernetes.get("pod", name)["status"]["containerStatuses"][0]
-            return bool(container["restartCount"] and container["ready"])
+            return bool(container["restartCount"] > restarts and container["ready"])
 
         eventually(f"{name} is ready again", is_back, 180)
         # No server can answer the one write that a process holds when it is killed.
