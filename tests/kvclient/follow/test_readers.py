@@ -19,7 +19,8 @@ async def test_the_follower_prefers_a_voter_and_the_reader_passes_writes_on(
     ):
         await source.put("before", "1")
         async with following(source, target):
-            answering_id = (await target.range("before")).header.member_id
+            # Not a read, which goes to the next endpoint too if it takes a second.
+            answering_id = (await target.put("asked", "who")).header.member_id
             assert answering_id == new[0].status().header.member_id
             revision = (await reader.put("passed", "on")).header.revision
             for client in (source, reader):
