@@ -32,7 +32,7 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
         return ObservedReaders()
     workload = await kube.get(STATEFUL_SETS, namespace, stem)
     by_name = {one["metadata"]["name"]: one for one in listed}
-    unlabelled = set()
+    unlabelled, foreign_pod = set(), ""
     for ordinal in range(min(max(wanted, workload["spec"]["replicas"] if workload else 0), MAX_READERS)):
         pod_name = reader_name(name, ordinal)
         # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
@@ -41,9 +41,12 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
             by_name[pod_name] = pod
             if not selector.items() <= (pod["metadata"].get("labels") or {}).items():
                 unlabelled.add(pod_name)
+        elif pod is not None:
+            foreign_pod = pod_name
     pods = filter(None, (pod_from(stem, one, now_s) for one in by_name.values()))
     return ObservedReaders(
         workload=workload,
+        foreign_pod=foreign_pod,
         pods={one.ordinal: replace(one, is_selected=one.name not in unlabelled) for one in pods},
         refusals={
             pod_name: (one["metadata"].get("annotations") or {}).get(ANNOTATION_REFUSAL, "")

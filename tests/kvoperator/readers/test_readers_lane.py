@@ -195,3 +195,20 @@ async def test_only_the_first_pod_of_a_cluster_that_begins_with_readers_skips_th
     world = await started()
     pods = [*world.kube.all(PODS, NAMESPACE), *world.readers.pods(world)]
     assert [pod["metadata"]["name"] for pod in pods if "FEATURE_LEVEL_DELAY" in str(pod)] == ["demo-0"]
+
+
+async def test_the_name_of_another_cluster_stays_taken_while_its_stateful_set_is_replaced() -> None:
+    """For larger volumes, the cluster `demo-reader` deletes its StatefulSet and leaves its pods running."""
+    world = await started(replicas=1, readers=0)
+    metadata = {"name": f"{READERS}-0", "namespace": NAMESPACE, "labels": names.selector_labels(READERS)}
+    spec = {"subdomain": names.headless_name(READERS)}
+    world.kube.put(PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    world.change_spec({"readers": 1})
+    for _ in range(10):
+        world.now_s += 2
+        await world.operator_pass()
+    assert not world.kube.find(STATEFUL_SETS, NAMESPACE, READERS)
+    assert reason(world) == "ReadersNameTaken"
+
+    world.kube.remove(PODS, world.readers.pods(world)[0])
+    await as_specified(world)

@@ -99,6 +99,9 @@ class Readers:
         if not is_own:
             message = f"StatefulSet {workload_name(name)} exists, and this KVCluster doesn't own it"
             return Hold(ReadersReason.NAME_TAKEN, message)
+        # The cluster `NAME-reader` has no StatefulSet for a moment when its volumes grow, and needs it back.
+        if self.workload is None and (pod := context.observed.readers.foreign_pod):
+            return Hold(ReadersReason.NAME_TAKEN, f"pod {pod} exists, and this KVCluster doesn't own it")
         if is_first_version(self._image):
             message = f"{self._image} has no readers. Set spec.version to 0.2.0 or later"
             return Hold(ReadersReason.UNSUPPORTED, message)
