@@ -58,7 +58,7 @@ settings.load_profile("patient")
 #: The simulation patches too.
 PATCHES = re.compile(r"setattr\(|\bmock\b|\bkvtest\.sim\b")
 #: Folders and files whose helpers patch, or that pass stand-ins where compiled code checks the exact type.
-NEED_SOURCES = {"fuzz", "kvoperator", "simulation"}
+NEED_SOURCES = {"fuzz", "kvoperator", "simulation", "test_applying.py"}
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:

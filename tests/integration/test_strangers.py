@@ -123,7 +123,7 @@ def broken(function, is_bad):
     return call
 
 
-kv.encode_range = broken(kv.encode_range, lambda store, request, *_: request.key == b"bad")
+kv.encode_key = broken(kv.encode_key, lambda view, request: request.key == b"bad")
 reply = kv.KvService._reply_with_pairs
 kv.KvService._reply_with_pairs = broken(reply, lambda service, call, response: response.HasField("prev_kv"))
 sys.exit(main())
