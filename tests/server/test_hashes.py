@@ -45,3 +45,20 @@ async def test_many_hashes_together_read_only_a_few_slices_in_a_turn(monkeypatch
     assert slices >= 50 * 20
     assert most <= 25
     state.thread.close()
+
+
+async def test_a_compaction_before_the_first_step_does_not_change_a_hash() -> None:
+    """Members with the same compact revision and different hashes would raise the CORRUPT alarm."""
+    machine = StateMachine()
+    for _ in range(5):
+        machine.put(b"k")
+    expected = (machine.hash(), -1, machine.revision)
+    replica: Any = SimpleNamespace(applier=machine.applier)
+    tokens: Any = None
+    state = State(local_config(), 1, replica, tokens, MemberStats())
+    hashing = asyncio.create_task(state.hash_kv(0))
+    asyncio.get_running_loop().call_soon(machine.compact, machine.revision)
+    found = await hashing
+    state.thread.close()
+    assert machine.applier.store.compacted_revision == machine.revision
+    assert found == expected

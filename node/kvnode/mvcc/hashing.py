@@ -5,6 +5,7 @@ followed by ``t`` for a deletion), so that equal histories give the same number 
 are left out even if they still exist, because members delete them at their own pace.
 """
 
+from itertools import chain, islice
 from typing import Final
 
 import google_crc32c
@@ -28,7 +29,7 @@ _RECORD_BYTES: Final = 1000
 class RevisionHash:
     """Computes the hash in steps: call ``step`` until it returns False, then read ``value``.
 
-    It covers the records as of the first step.  Later writes don't change the result.
+    It covers the records as of its creation.  Later writes and compactions don't change the result.
 
     Args:
         store: the store to hash.
@@ -50,7 +51,9 @@ class RevisionHash:
         #: The CRC-32C so far.
         self.value: int = google_crc32c.value(_SEED)
         stop = revision_key(self.revision + 1, 0)
-        self._records = store.engine.iterate(REVISION_PREFIX, stop)
+        records = store.engine.iterate(REVISION_PREFIX, stop)
+        # The iterator keeps the records only once it has begun, and the first step may be much later.
+        self._records = chain(list(islice(records, 1)), records)
 
     def step(self, limit: int) -> bool:
         """Hash the next ``limit`` records.  Return whether more remain.
