@@ -5,6 +5,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from itertools import repeat
+from typing import Any
 
 import pytest
 from google.protobuf.message import Message
@@ -21,7 +22,7 @@ from kvnode.read.range_read import RangeRead, execute_range
 from kvnode.read.txn import TxnRead
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.reading import before_each_step
-from kvtest.members.served_member import DEADLINE_S, ServedMember
+from kvtest.members.served_member import DEADLINE_S, ServedMember, until
 from kvtest.workload import eventually
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
@@ -77,6 +78,15 @@ def compact(served: ServedMember, revision: int) -> None:
 async def fill(served: ServedMember) -> None:
     for number in range(KEYS):
         await served.put(b"k%03d" % number, b"v")
+
+
+async def at_once(served: ServedMember, method: str, request: Message) -> list[Any]:
+    """Return the answers or errors of 20 calls that begin in the same turn, however slowly they arrive."""
+    served.member.holds_reads = True
+    calls = asyncio.gather(*(served.client.kv(method, request) for _ in range(20)), return_exceptions=True)
+    await until(lambda: len(served.member._held) == 20)
+    served.member.release()
+    return await calls
 
 
 def record_reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
@@ -206,7 +216,7 @@ async def test_the_memory_of_unfinished_answers_is_limited(
     answer_bytes = KEYS * 1100
     monkeypatch.setattr(long_ranges, "LIMIT_BYTES", answer_bytes)
     held = record_held_bytes(monkeypatch)
-    answers = await asyncio.gather(*(served.client.kv("KV/Range", EVERYTHING) for _ in range(20)))
+    answers = await at_once(served, "KV/Range", EVERYTHING)
     assert all(len(answer.kvs) == KEYS for answer in answers)
     assert answer_bytes < max(held) <= 2.5 * answer_bytes
 
@@ -231,7 +241,7 @@ async def test_the_memory_of_pairs_that_are_sorted_is_limited(
     )
     in_txn = pb.TxnRequest(success=[pb.RequestOp(request_range=smallest)])
     method, request = ("KV/Txn", in_txn) if is_in_txn else ("KV/Range", smallest)
-    await asyncio.gather(*(served.client.kv(method, request) for _ in range(20)))
+    assert all(isinstance(answer, Message) for answer in await at_once(served, method, request))
     assert all_bytes < max(held) <= 3 * all_bytes
 
 
@@ -240,11 +250,9 @@ async def test_more_long_ranges_than_may_wait_are_refused(
 ) -> None:
     await fill(served)
     monkeypatch.setattr(long_ranges, "LIMIT_COUNT", 2)
-    answers = await asyncio.gather(
-        *(served.client.kv("KV/Range", EVERYTHING) for _ in range(20)), return_exceptions=True
-    )
+    answers = await at_once(served, "KV/Range", EVERYTHING)
     refused = [answer for answer in answers if isinstance(answer, AioRpcError)]
-    assert 0 < len(refused) < 20
+    assert len(refused) == 18
     assert {(error.code(), error.details()) for error in refused} == {
         (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
     }
