@@ -496,3 +496,19 @@ async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(
     page = await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=10))
     assert len(page.kvs) == 10
     assert huge.cancel(), "it was still being read"
+
+
+async def test_a_failed_prefetch_does_not_stop_later_ranges_or_compactions(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail() -> None:
+        raise MemoryError
+
+    await fill(served)
+    with monkeypatch.context() as patch:
+        make_uncached(patch, lambda _: True)
+        patch.setattr(MemoryEngine, "plan_prefetch", lambda *_: fail)
+        code, _ = await served.client.refused("KV/Range", EVERYTHING)
+    assert code is not StatusCode.DEADLINE_EXCEEDED
+    assert not served.member.applier.store.held
+    assert (await served.client.kv("KV/Range", EVERYTHING)).count == KEYS

@@ -14,6 +14,7 @@ that syncs of the log wait behind only a few reads.
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -114,8 +115,14 @@ class LongRanges:
         reading.steps = steps if step is None else chain([step], steps)
         queue.readings.append(reading)
         if len(queue.readings) == 1:
-            this_scheduler().start(self._steps(queue), Priority.CLIENT, lambda _: None)
+            this_scheduler().start(self._steps(queue), Priority.CLIENT, partial(self._ended, queue))
         return None
+
+    def _ended(self, queue: _Queue, result: object) -> None:
+        """Empty the queue if a prefetch has failed, because nothing would take its steps any longer."""
+        while isinstance(result, Exception) and queue.readings:
+            _fail(queue.readings[0].call, result)
+            self._remove_first(queue)
 
     def _steps(self, queue: _Queue) -> Steps[None]:
         while True:
