@@ -69,6 +69,11 @@ def test_a_cluster_follows_its_source_and_takes_over() -> None:
     pytest.fail(f"these never happened: {missing}")
 
 
+def test_a_new_reader_with_a_full_disk_raises_no_alarm() -> None:
+    """With this seed, a reader's disk is nearly full before it has applied its own addition."""
+    assert run(90, PLANS["readers"])["acknowledged"]
+
+
 def fingerprint() -> str:
     """Return the end of a run that has most kinds of acts. Any difference before it changes the times."""
     plan = replace(PLANS["broken-streams"], seconds=6.0, conf_changes=1.0, requests=20.0, jumps=0.5)

@@ -141,7 +141,7 @@ class Disk:
             if not self._is_low:
                 log.warning("the disk has %d bytes free, less than the reserve of %d bytes", free, reserve)
             self._is_low = True
-            if not self._state.is_reader:
+            if not self._may_be_reader:
                 self._raise_no_space("the disk is nearly full")
         elif free >= reserve * RESERVE_FREE_TIMES:
             self._is_low = False
@@ -151,6 +151,12 @@ class Disk:
             return
         if self._has_alarm or (self._state.is_reader and (self._is_low or self._is_refusing)):
             self._make_room(free)
+
+    @property
+    def _may_be_reader(self) -> bool:
+        """A new member learns its role only when it applies its own addition."""
+        own = self._state.applier.membership.get(self._own_id)
+        return own is None or own.is_reader
 
     @property
     def _has_alarm(self) -> bool:
@@ -179,7 +185,7 @@ class Disk:
         if self._state.applier.alarms.has_no_space:  # one member's alarm is enough
             refuse(NoSpaceError())
             return
-        if self._state.is_reader:
+        if self._may_be_reader:
             if not self._is_refusing:
                 log.warning(
                     "the state has reached --quota-backend-bytes=%s: this reader refuses to add data",
