@@ -131,7 +131,8 @@ class QuotaCompaction:
         store, used_bytes = self._state.applier.store, self._state.used_bytes
         oldest, current = max(store.compact_revision, 1), store.current_revision
         target = min((oldest + current + 1) // 2, current - self._config.quota_compaction_min_revisions)
-        is_voter = not (self._state.is_learner or self._state.is_reader)
+        own = self._state.applier.membership.get(self._consensus.node.member_id)
+        is_voter = own is not None and not own.is_learner  # a new member doesn't know its role yet
         if target <= oldest or not is_voter or self._state.applier.following.is_on:
             return False
         request = CompactionRequest(revision=target)
