@@ -11,14 +11,14 @@ import pytest
 from google.protobuf.message import Message
 from grpc import StatusCode
 from grpc.aio import AioRpcError
-from kvnode.api.services import long_ranges, read_ahead
+from kvnode.api.services import long_ranges
 from kvnode.apply.commands import CommandKind
 from kvnode.base.scheduler import Scheduler
 from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.read import range_read
-from kvnode.read.range_read import RangeRead, execute_range
+from kvnode.read.range_read import RangeRead
 from kvnode.read.txn import TxnRead
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.reading import before_each_step
@@ -27,7 +27,6 @@ from kvtest.workload import eventually
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 KEYS = 50
-PAGE = 25
 
 
 @pytest.fixture(autouse=True)
@@ -89,20 +88,6 @@ async def at_once(served: ServedMember, method: str, request: Message) -> list[A
     return await calls
 
 
-def record_reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Return a list that gets the revision of each record that a long range reads."""
-    reads: list[int] = []
-    records = Store.records
-
-    def recorded(store: Store, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
-        found = records(store, versions, room_bytes, blocking_reads)
-        reads.extend(versions[: len(found)])
-        return found
-
-    monkeypatch.setattr(Store, "records", recorded)
-    return reads
-
-
 def record_held_bytes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Return a list that gets the memory of all ranges that still exist, before each step."""
     held: list[int] = []
@@ -114,14 +99,6 @@ def record_held_bytes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
     reads = before_each_step(monkeypatch, measure)
     return held
-
-
-async def read_first_page(served: ServedMember, monkeypatch: pytest.MonkeyPatch) -> pb.RangeRequest:
-    """Read the first page, and return a kube-apiserver's request for the second."""
-    monkeypatch.setattr(read_ahead, "KEEP_S", DEADLINE_S)
-    page = await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=PAGE))
-    after = page.kvs[-1].key + b"\0"
-    return pb.RangeRequest(key=after, range_end=b"\0", limit=PAGE, revision=page.header.revision)
 
 
 async def test_a_long_range_returns_the_state_at_its_start(
@@ -397,93 +374,6 @@ async def test_puts_go_on_while_a_list_waits_for_the_disk(
     assert not listing.done()
     has_read.set()
     assert await listing == expected
-
-
-async def test_the_next_page_is_read_before_the_client_asks_for_it(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await fill(served)
-    everything = await served.client.kv("KV/Range", EVERYTHING)
-    reads = record_reads(monkeypatch)
-    request = await read_first_page(served, monkeypatch)
-    await eventually(lambda: len(reads) == KEYS, what="the second page is read")
-    await served.put(b"k049", b"later")
-    request.MergeFromString(b"\x78\x01")  # an unknown field, which must not be compared
-    page = await served.client.kv("KV/Range", request)
-    assert list(page.kvs) == everything.kvs[PAGE:]
-    assert (page.count, page.more, page.header.revision) == (KEYS - PAGE, False, KEYS + 2)
-    assert len(reads) == KEYS
-
-
-@pytest.mark.parametrize("reason", ["size", "disk"])
-async def test_reading_ahead_stops_at_the_size_limit_or_an_uncached_value(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch, reason: str
-) -> None:
-    await fill(served)
-    everything = await served.client.kv("KV/Range", EVERYTHING)
-    late_version = served.member.applier.store.index.latest(b"k040")
-    if reason == "size":
-        monkeypatch.setattr(read_ahead, "LIMIT_BYTES", 1)
-    else:
-        uncached = served.member.applier.store.index.latest(b"k030")
-        make_uncached(monkeypatch, lambda packed: packed == uncached)
-        monkeypatch.setattr(MemoryEngine, "plan_prefetch", lambda *_: lambda: None)
-    reads = record_reads(monkeypatch)
-    request = await read_first_page(served, monkeypatch)
-    for _ in range(KEYS):
-        await asyncio.sleep(0)  # more turns than reading the whole page would take
-    assert late_version not in reads
-    assert list((await served.client.kv("KV/Range", request)).kvs) == everything.kvs[PAGE:]
-
-
-async def test_no_page_is_read_ahead_while_another_range_waits(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await fill(served)
-    endless = await begin_endless_txn(served, monkeypatch)
-    reads = record_reads(monkeypatch)
-    await read_first_page(served, monkeypatch)
-    await served.put(b"k049", b"later")  # takes more turns than a read-ahead needs to begin
-    assert len(reads) == PAGE
-    assert endless.cancel()
-
-
-async def test_a_page_that_nobody_requests_makes_room_for_the_next_one(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await fill(served)
-    monkeypatch.setattr(read_ahead, "KEEP_S", 0.01)
-    reads = record_reads(monkeypatch)
-
-    async def is_read_ahead_again() -> bool:
-        await served.client.kv("KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0", limit=PAGE))
-        return reads.count(served.member.applier.store.index.latest(b"k%03d" % PAGE)) > 1
-
-    await eventually(is_read_ahead_again, what="the second page is read ahead twice")
-
-
-async def test_a_page_that_was_read_ahead_is_refused_after_a_compaction(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await fill(served)
-    request = await read_first_page(served, monkeypatch)
-    await served.put(b"k049", b"later")
-    await served.client.kv("KV/Compact", pb.CompactionRequest(revision=request.revision + 1))
-    with pytest.raises(AioRpcError, match="required revision has been compacted"):
-        await served.client.kv("KV/Range", request)
-
-
-@pytest.mark.parametrize("other", [{"revision": 0}, {"keys_only": True}, {"key": b"k026"}, {"limit": 22}])
-async def test_a_page_that_was_read_ahead_answers_no_other_request(
-    served: ServedMember, monkeypatch: pytest.MonkeyPatch, other: dict[str, object]
-) -> None:
-    await fill(served)
-    request = await read_first_page(served, monkeypatch)
-    await served.put(b"k030", b"later")
-    for field, value in other.items():
-        setattr(request, field, value)
-    page = await served.client.kv("KV/Range", request)
-    assert page.kvs == execute_range(served.member.applier.store, request).kvs
 
 
 async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(

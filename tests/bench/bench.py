@@ -56,9 +56,6 @@ SWEEPS = {
     "objects": Sweep("objects of 20 kB", "objects", kubernetes_sweeps.objects),
     "kubelets": Sweep("nodes that renew their leases", "kubelets", kubernetes_sweeps.kubelets),
     "lists": Sweep("listed objects of 5 kB, etcd 3.7", "lists", kubernetes_sweeps.lists, "etcd37"),
-    "large-lists": Sweep(
-        "listed objects of 20 kB, etcd 3.7", "large_lists", kubernetes_sweeps.large_lists, "etcd37"
-    ),
     "listed-keys": Sweep("listed keys, etcd 3.7", "listed_keys", kubernetes_sweeps.listed_keys, "etcd37"),
     "pods": Sweep("pods", "pods", kubernetes_sweeps.pods),
     "steady-puts": Sweep("seconds of puts of 1 kB", "steady_s", kubernetes_sweeps.steady_puts),

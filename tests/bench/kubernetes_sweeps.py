@@ -3,14 +3,12 @@
 import asyncio
 import contextlib
 import functools
-import itertools
 import math
 import random
 import ssl
 import statistics
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -115,10 +113,8 @@ async def objects(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator
             yield count, figures | await restarted(cluster)
 
 
-async def lists(
-    command: str, directory: Path, sizes: Sizes, object_bytes: int = 5000
-) -> AsyncGenerator[Measured, None]:
-    """One member, and a client that lists x objects in several ways.
+async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
+    """One member, and a client that lists x objects of 5 kB in several ways.
 
     An undecoded stream shows the server's pace. At the end, all objects are written again in random order.
     """
@@ -127,25 +123,17 @@ async def lists(
     async def read_at_once() -> None:
         pb.RangeResponse.FromString(await call(client, KV + "Range", everything))
 
-    async def read_unpredictable_pages() -> None:
-        """A member reads ahead only for a request with the same limit as the last one."""
-        request, limits = pb.RangeRequest(**EVERYTHING, limit=500), itertools.cycle((499, 501))
-        while (page := pb.RangeResponse.FromString(await call(client, KV + "Range", request))).more:
-            request.key, request.limit = page.kvs[-1].key + b"\0", next(limits)
-            request.revision = request.revision or page.header.revision
-
     def put_shuffled(number: int) -> bytes:
-        return _put_object(order[number], object_bytes)
+        return _put_object(order[number], 5000)
 
     with running_cluster(command, 1, directory) as cluster:
         await until_ready(cluster)
         async with connected(cluster.endpoints[0]) as [client]:
             stream = functools.partial(read_stream, client, KV + "RangeStream", everything)
             for count in sizes.lists:
-                await _store([client], 0, count, object_bytes)
+                await _store([client], 0, count, 5000)
                 reads: dict[str, Callable[[], Awaitable[None]]] = {
                     "pages_ms": functools.partial(read_pages, client, count),
-                    "pages_without_read_ahead_ms": read_unpredictable_pages,
                     "one_answer_ms": read_at_once,
                     "stream_ms": functools.partial(stream, pb.RangeStreamResponse.FromString),
                     "undecoded_stream_ms": stream,
@@ -156,11 +144,6 @@ async def lists(
                 for name in ("one_answer_ms", "undecoded_stream_ms"):
                     figures[f"shuffled_{name}"] = await _median_s(reads[name], 7) * 1e3
                 yield count, figures
-
-
-def large_lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
-    """Like ``lists``, with objects of 20 kB. Only pages of this size gain from reading ahead."""
-    return lists(command, directory, replace(sizes, lists=sizes.large_lists), 20_000)
 
 
 async def listed_keys(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:

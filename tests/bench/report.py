@@ -28,15 +28,6 @@ Results = dict[str, list[Point]]
 
 _ETCDS = ("put_per_s", "put_p50_ms", "put_p99_ms", "range_per_s", "range_p50_ms", "range_p99_ms")
 _EVENTS = ("event_per_s", "event_p50_ms", "event_p99_ms", "cpu_us_per_event", "memory_mib")
-_LISTS = (
-    "pages_ms",
-    "pages_without_read_ahead_ms",
-    "one_answer_ms",
-    "stream_ms",
-    "undecoded_stream_ms",
-    "shuffled_one_answer_ms",
-    "shuffled_undecoded_stream_ms",
-)
 _STEADY = (
     "write_per_s",
     "write_p99_ms",
@@ -74,8 +65,14 @@ COLUMNS = {
         "renewal_cpu_us",
         "memory_mib",
     ),
-    "listed objects of 5 kB, etcd 3.7": _LISTS,
-    "listed objects of 20 kB, etcd 3.7": _LISTS,
+    "listed objects of 5 kB, etcd 3.7": (
+        "pages_ms",
+        "one_answer_ms",
+        "stream_ms",
+        "undecoded_stream_ms",
+        "shuffled_one_answer_ms",
+        "shuffled_undecoded_stream_ms",
+    ),
     "listed keys, etcd 3.7": ("us_per_key", "cpu_us_per_key"),
     "pods": ("create_per_s", "list_s", "uncached_list_s", "restart_s", "api_server_restart_s", "memory_mib"),
     "seconds of puts of 1 kB": _STEADY,

@@ -55,7 +55,6 @@ class Sizes:
     objects: tuple[int, ...] = (50_000,)
     kubelets: tuple[int, ...] = (10_000,)
     lists: tuple[int, ...] = (20_000,)
-    large_lists: tuple[int, ...] = (5_000,)
     listed_keys: tuple[int, ...] = (30_000, 900_000)
     pods: tuple[int, ...] = (2_000,)
     #: When to report on a steady load, counted from its start.

@@ -21,7 +21,6 @@ from typing import Final
 from kvnode.api.from_disk import FromDisk, Part, measured
 from kvnode.api.gate import REQUEST_COPIES, Gate
 from kvnode.api.port import UnaryCall, sender_in_parts
-from kvnode.api.services.read_ahead import ReadAhead
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Step, Steps
 from kvnode.mvcc.store import View
@@ -73,7 +72,6 @@ class LongRanges:
         self._gate = gate
         self._member = gate.member
         self._short, self._long = _Queue(), _Queue()
-        self._read_ahead = ReadAhead(gate)
         self._from_disk = FromDisk(gate)
 
     def read(
@@ -90,18 +88,11 @@ class LongRanges:
             KvError: The requested revision can't be read, or too many readings wait.
         """
         view = self._member.applier.store.view()
-        read: RangeRead | TxnRead
-        step: Step = None
-        if ahead := self._read_ahead.take(view, request):
-            read, steps = ahead
-        else:
-            read, steps = _begin(view, request)
-            try:
-                step = next(steps)
-            except StopIteration:
-                if read.size_bytes > range_read.STEP_BYTES:
-                    self._read_next_page(read)
-                return b"".join((self._gate.encoded_header(view.revision), *read.parts()))
+        read, steps = _begin(view, request)
+        try:
+            step = next(steps)
+        except StopIteration:
+            return b"".join((self._gate.encoded_header(view.revision), *read.parts()))
         queue = self._short if read.is_short else self._long
         if len(queue.readings) >= LIMIT_COUNT:
             raise TooManyRequestsError
@@ -183,12 +174,6 @@ class LongRanges:
             )
         else:
             reading.call.reply(header, read.parts())
-            self._read_next_page(read, 1)
-
-    def _read_next_page(self, read: RangeRead | TxnRead, own: int = 0) -> None:
-        # Don't read ahead while others wait.  Otherwise each of them could soon hold a page.
-        if isinstance(read, RangeRead) and len(self._short.readings) + len(self._long.readings) == own:
-            self._read_ahead.begin_after(read)
 
     def _remove_first(self, queue: _Queue) -> None:
         reading = queue.readings.popleft()
