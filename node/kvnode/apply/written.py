@@ -7,6 +7,7 @@ tenth of a put's time, and more for a transaction.
 from google.protobuf.message import Message
 
 from kvnode.mvcc.records import varint
+from kvnode.mvcc.wire import SUCCEEDED, encode_header
 from kvnode.pb.rpc_pb2 import PutResponse, TxnResponse
 
 __all__ = ["Written", "as_message"]
@@ -25,20 +26,15 @@ class Written:
         """Return the serialized response.  ``header`` is its first field, with tag and length."""
         if not self.txn_puts:
             return header
-        put = _bare_header(self.revision)
+        put = encode_header(self.revision)
         # TxnResponse.responses and ResponseOp.response_put, after TxnResponse.succeeded.
         op = b"\x1a%b\x12%b%b" % (varint(len(put) + 2), varint(len(put)), put)
-        return b"%b\x10\x01%b" % (header, op * self.txn_puts)
+        return b"%b%b%b" % (header, SUCCEEDED, op * self.txn_puts)
 
 
 def as_message(response: Message | Written) -> Message:
     """Return any response as a message.  Its header has only the revision."""
     if not isinstance(response, Written):
         return response
-    data = response.encoded(_bare_header(response.revision))
+    data = response.encoded(encode_header(response.revision))
     return TxnResponse.FromString(data) if response.txn_puts else PutResponse.FromString(data)
-
-
-def _bare_header(revision: int) -> bytes:
-    number = varint(revision)
-    return b"\x0a%b\x18%b" % (varint(len(number) + 1), number)

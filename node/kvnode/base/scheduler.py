@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from kvnode.base.steps import Step
 from kvnode.base.turn import TURN_S, Turn
 
-__all__ = ["LEAST_S", "Priority", "Scheduler", "Waits", "Work", "this_scheduler"]
+__all__ = ["LEAST_S", "Priority", "Scheduler", "Waits", "Work", "settle", "this_scheduler"]
 
 #: Long work gets at least this much of a turn.  A write takes about six turns, and waits this long in each.
 LEAST_S: Final = 0.001
@@ -119,7 +119,7 @@ class Scheduler:
     ) -> ResultT:
         """``start`` for coroutines.  Return the result, or raise the exception."""
         future: asyncio.Future[ResultT] = self._loop.create_future()
-        work = self.start(steps, priority, partial(_settle, future), thread=thread, after=after)
+        work = self.start(steps, priority, partial(settle, future), thread=thread, after=after)
         try:
             return await future
         finally:
@@ -207,7 +207,8 @@ def this_scheduler() -> Scheduler:
     return scheduler
 
 
-def _settle(future: asyncio.Future[Any], result: object) -> None:
+def settle(future: asyncio.Future[Any], result: object) -> None:
+    """Give a future its result or exception, unless it was cancelled."""
     if future.done():
         return
     if isinstance(result, BaseException):

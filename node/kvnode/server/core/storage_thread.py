@@ -8,7 +8,10 @@ import asyncio
 import queue
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from functools import partial
+from typing import TypeVar
+
+from kvnode.base.scheduler import settle
 
 __all__ = ["StorageThread"]
 
@@ -41,16 +44,7 @@ class StorageThread:
     def run(self, work: Callable[[], T], *, is_write: bool = False) -> asyncio.Future[T]:
         """``submit`` with a future for the result, or for what ``work`` raised."""
         future: asyncio.Future[T] = self._loop.create_future()
-
-        def finished(result: Any) -> None:
-            if future.done():
-                return
-            if isinstance(result, BaseException):
-                future.set_exception(result)
-            else:
-                future.set_result(result)
-
-        self.submit(work, finished, is_write=is_write)
+        self.submit(work, partial(settle, future), is_write=is_write)
         return future
 
     def close(self) -> None:
