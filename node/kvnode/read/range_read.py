@@ -56,7 +56,7 @@ _BY_VALUE: Final = RangeRequest.SortTarget.VALUE
 
 #: A key and its packed revision.
 KeyVersion: TypeAlias = tuple[bytes, int]
-#: What a pair is sorted by, and the pair.
+#: A sort key and its pair.
 _Row: TypeAlias = tuple[bytes | int, KeyVersion]
 
 

@@ -42,7 +42,7 @@ SNAPSHOT_DONE_TIMEOUT_S = 60.0
 SNAPSHOT_BYTES_PER_S = 10 << 20
 #: A sender reads no further chunk while this many bytes wait for the network.
 SNAPSHOT_BUFFER_BYTES = 4 << 20
-#: It gives up after waiting this long, because other readers may wait behind a frozen receiver.
+#: It gives up after waiting this long, because a frozen receiver would hold up other readers.
 SNAPSHOT_STALL_S = 120.0
 
 #: How long to wait for a removed member's answers to earlier calls.  If it leads and was asked for its own

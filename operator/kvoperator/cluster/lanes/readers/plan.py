@@ -230,7 +230,7 @@ class Readers:
         return pod.ordinal == max(waiting) and not any(map(self.is_starting, range(self.replicas)))
 
     def is_starting(self, ordinal: int) -> bool:
-        """Whether the reader is away, but not for so long that the others should stop waiting for it."""
+        """Whether the reader is down, and the others should still wait for it."""
         pod, shown, now_s = self.pods.get(ordinal), self.last_condition, self.context.now_s
         if pod is None:
             since_s = from_timestamp(shown.last_transition) if shown and shown.status == "False" else now_s
