@@ -25,7 +25,8 @@ MAX_COMPILERS = 8
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
-api/catch_up api/gate api/services/kv api/services/watch api/token_wait apply/applier apply/checks
+api/catch_up api/gate api/services/kv api/services/reading api/services/watch api/token_wait
+apply/applier apply/checks
 apply/cluster_commands apply/commands apply/updates apply/writes apply/written base/counting base/pieces
 base/turn lease/lessor mvcc/events mvcc/key_blocks mvcc/key_index mvcc/operations mvcc/records mvcc/revision
 mvcc/rolling mvcc/store mvcc/watch mvcc/watchers mvcc/wire

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import hypothesis.strategies as st
 import pytest
 from hypothesis import given
-from kvnode.apply.checks import UNLIMITED_OPS, check_txn, guarded_puts
-from kvnode.apply.updates import read_put, read_puts
+from kvnode.apply.checks import UNLIMITED_OPS, check_range, check_txn, guarded_puts
+from kvnode.apply.updates import read_get, read_put, read_puts
 from kvnode.apply.written import Written
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.records import length_prefixed
@@ -228,3 +228,16 @@ def test_whatever_is_taken_for_a_plain_put_means_the_same_to_protobuf(value: byt
         key, value_at = read_put(payload)
         if key:
             assert rpc.PutRequest.FromString(payload) == rpc.PutRequest(key=key, value=payload[value_at:])
+
+
+@pytest.mark.parametrize("options", [{}, {"limit": 1}, {"serializable": True}], ids=str)
+def test_whatever_is_taken_for_a_plain_get_means_the_same_to_protobuf(options: dict) -> None:
+    usual = rpc.RangeRequest(key=b"k\x38\x01", **options)
+    assert read_get(usual.SerializeToString()) == (usual.key, usual.serializable)
+    for payload in _mutations(usual.SerializeToString()):
+        key, is_serializable = read_get(payload)
+        if key:
+            request = rpc.RangeRequest.FromString(payload)
+            assert request.limit in (0, 1)
+            assert request == rpc.RangeRequest(key=key, serializable=is_serializable, limit=request.limit)
+            check_range(request)

@@ -69,7 +69,7 @@ def read_everything(store: Store) -> list[object]:
     return [
         revision,
         execute_range(store, EVERYTHING),
-        encode_key(store.view(), rpc.RangeRequest(key=b"k00")),
+        encode_key(store.view(), b"k00"),
         execute_read_txn(store, rpc.TxnRequest(compare=[ALL_ARE_NEW])),
     ]
 

@@ -110,7 +110,7 @@ import os, sys
 
 os.environ["KVNODE_PURE"] = "1"
 
-from kvnode.api.services import kv
+from kvnode.api.services import kv, reading
 from kvnode.apply.writes import KeyWriter
 from kvnode.cli import main
 
@@ -123,7 +123,7 @@ def broken(function, is_bad):
     return call
 
 
-kv.encode_key = broken(kv.encode_key, lambda view, request: request.key == b"bad")
+reading.encode_key = broken(reading.encode_key, lambda view, key, *_: key == b"bad")
 reply = kv.KvService._reply_with_pairs
 kv.KvService._reply_with_pairs = broken(reply, lambda service, call, response: response.HasField("prev_kv"))
 sys.exit(main())

@@ -98,9 +98,10 @@ class Gate:
     def linearizable(self, done: Callable[[KvError | None], None]) -> None:
         """Call ``done(None)`` once this member has all finished writes, including those of a source."""
         member = self.member
-        if member.applier.following.is_on:
+        applier = member.applier
+        if applier.following.is_on:
             member.passing.linearizable(done)
-        elif member.applier.store.current_revision == FIRST_REVISION:
+        elif applier.store.current_revision == FIRST_REVISION:
             member.consensus.linearizable(partial(self._ask_new_source, done))
         else:
             member.consensus.linearizable(done)

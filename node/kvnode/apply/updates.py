@@ -1,4 +1,4 @@
-"""Recognizes the most common writes without parsing them: a plain put, and a transaction of plain puts.
+"""Recognizes the most common requests without parsing them: a plain get or put, and a transaction of puts.
 
 Nearly all writes of a kube-apiserver are such transactions: if a key's mod revision is N, put the key, else
 read it.  Parsing and checking these requests with protobuf is slow, and every member would have to do it.
@@ -11,7 +11,7 @@ from typing import Final
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.records import length_prefixed
 
-__all__ = ["Update", "read_put", "read_puts"]
+__all__ = ["Update", "read_get", "read_put", "read_puts"]
 
 #: The tags of fields 1, 2 and 3, if they contain bytes or a message.
 _FIRST: Final = 0x0A
@@ -20,6 +20,9 @@ _THIRD: Final = 0x1A
 #: In a Compare: the field ``target`` with the value MOD, and the tag of ``mod_revision``.
 _TARGET_MOD: Final = b"\x10\x02"
 _MOD_REVISION: Final = 0x30
+#: In a RangeRequest: ``limit`` 1, as kube-apiserver sends it, and ``serializable``.
+_LIMIT_ONE: Final = b"\x18\x01"
+_SERIALIZABLE: Final = b"\x38\x01"
 
 
 class Update:
@@ -34,6 +37,19 @@ class Update:
         self.keys: list[bytes] = []
         #: Where each key's value begins and ends in the payload: two numbers for each key.
         self.value_bounds: list[int] = []
+
+
+def read_get(payload: bytes) -> tuple[bytes, bool]:
+    """Return the key, and whether the read is serializable.  The key is empty unless the get is plain.
+
+    A plain get asks for the latest pair of one key.
+    """
+    key_at, key_end = _field(payload, 0, _FIRST)  # RangeRequest.key
+    if key_end == len(payload):
+        return payload[key_at:], False
+    options = payload[key_end:]
+    is_serializable = options == _SERIALIZABLE
+    return payload[key_at:key_end] if is_serializable or options == _LIMIT_ONE else b"", is_serializable
 
 
 def read_put(payload: bytes) -> tuple[bytes, int]:

@@ -65,15 +65,19 @@ def is_one_key(request: RangeRequest) -> bool:
     return not request.range_end and not has_filter(request)
 
 
-def encode_key(view: View, request: RangeRequest) -> bytes:
-    """Return the serialized response for one key, without its header.  Raises as ``RangeRead``."""
-    store, key = view.store, request.key
+def encode_key(view: View, key: bytes, request: RangeRequest | None = None) -> bytes:
+    """Return the serialized response for one key, without its header.  Raises as ``RangeRead``.
+
+    ``request`` has the options; without it, the response has the latest pair.
+    """
+    store = view.store
     begun_s = store.operations.clock()
-    revision = _choose(view, request)
+    revision = view.revision if request is None else _choose(view, request)
     packed = store.index.latest(key) if store.is_latest(revision) else store.index.at(key, revision)
     answer = encode_ending(False, 1 if packed else 0)
-    if packed and not request.count_only:
-        record = _without_value(store, key, packed) if request.keys_only else store.record(packed)
+    if packed and (request is None or not request.count_only):
+        has_value = request is None or not request.keys_only
+        record = store.record(packed) if has_value else _without_value(store, key, packed)
         answer = encode_repeated(KVS, [record]) + answer
     _count_range(store, begun_s)
     return answer

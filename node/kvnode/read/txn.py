@@ -164,7 +164,7 @@ class RangeReader:
             yield None
         view = view or self._store.writer_view()
         if is_one_key(request):
-            parts = [encode_key(view, request)]
+            parts = [encode_key(view, request.key, request)]
         else:
             self.reading = RangeRead(view, request, self.room_bytes)
             yield from self.reading.steps(short_bytes - self._step_bytes)

@@ -1,7 +1,7 @@
 """The KV service, which is the hot path.
 
 Handlers of writes parse and check a request, then pass the original bytes to the log.  The answer returns by
-callback with its revision set; the handler completes its header and sends it.  Reads need no log entry.
+callback with its revision set; the handler completes its header and sends it.  Reads go to ``reading``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, cast
 
 from google.protobuf.message import Message
 
-from kvnode.api.answer_line import SMALL_BYTES
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
 from kvnode.api.port import Method, StreamMethod, UnaryCall, UnaryMethod
@@ -22,6 +21,7 @@ from kvnode.api.services.large_responses import LargeResponses
 from kvnode.api.services.large_writes import check_write_fits
 from kvnode.api.services.long_ranges import LongRanges
 from kvnode.api.services.range_stream import RangeStreams
+from kvnode.api.services.reading import Read
 from kvnode.api.streams import Streams
 from kvnode.apply.checks import (
     check_delete_range,
@@ -35,7 +35,7 @@ from kvnode.apply.checks import (
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.txn import check_comparisons
-from kvnode.apply.updates import read_put, read_puts
+from kvnode.apply.updates import read_get, read_put, read_puts
 from kvnode.apply.written import Written
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.pb.rpc_pb2 import (
@@ -47,8 +47,6 @@ from kvnode.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from kvnode.read.range_read import encode_key, is_one_key
-from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError
 
 if TYPE_CHECKING:
@@ -86,25 +84,15 @@ class KvService:
 
     def range(self, payload: bytes, call: UnaryCall) -> None:
         """Read keys: at once if ``serializable``, otherwise when local state is known to be current."""
+        key, is_serializable = read_get(payload)
+        if key:  # a plain get is always valid
+            self._gate.check_service(call, allowed_on_learner=is_serializable)
+            Read(self._gate, self._long_ranges, payload, key, call).start(is_serializable)
+            return
         request = RangeRequest.FromString(payload)
         self._gate.check_service(call, allowed_on_learner=request.serializable)
         check_range(request)
-
-        def check() -> None:
-            applier = self._member.applier
-            if applier.auth.is_enabled and (caller := self._gate.reader(call)) is not None:
-                applier.permissions.check_range(caller, request)
-
-        def execute() -> bytes | None:
-            # Nothing can change users or roles between this check and the end of a short read.
-            check()
-            if not is_one_key(request):
-                return self._long_ranges.read(call, request, check)
-            # Get the store only now: a snapshot may have replaced the state while the read waited.
-            view = self._member.applier.store.view()
-            return self._gate.encoded_header(view.revision) + encode_key(view, request)
-
-        self._read(payload, call, execute, request.serializable)
+        Read(self._gate, self._long_ranges, payload, request, call).start(request.serializable)
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
@@ -155,17 +143,7 @@ class KvService:
                 CommandKind.TXN, payload, call, partial(self._reply_with_pairs, call), copies_in(request)
             )
             return
-
-        def check() -> None:
-            applier = self._member.applier
-            if applier.auth.is_enabled and (caller := self._gate.reader(call)) is not None:
-                applier.permissions.check_txn(caller, request)
-
-        def execute() -> bytes | None:
-            check()
-            return self._long_ranges.read(call, request, check)
-
-        self._read(payload, call, execute, _is_serializable(request))
+        Read(self._gate, self._long_ranges, payload, request, call).start(_is_serializable(request))
 
     def _check_fits(self, request: TxnRequest | DeleteRangeRequest, call: UnaryCall) -> None:
         try:
@@ -227,51 +205,6 @@ class KvService:
             self._copying.add(call, copies, len(payload), propose, done)
         else:
             self._member.consensus.propose(kind, payload, done, caller)
-
-    def _read(
-        self, payload: bytes, call: UnaryCall, execute: Callable[[], bytes | None], is_serializable: bool
-    ) -> None:
-        """Answer with the result of ``execute``.  If that is None, ``execute`` answers the call itself."""
-        charged_bytes = 0 if is_serializable else self._gate.charge(payload)
-
-        def answer(error: KvError | None) -> None:
-            if charged_bytes:
-                self._gate.release(charged_bytes)
-            if error is None:
-                try:
-                    self._gate.check_filled()
-                    response = execute()
-                    if response is None:
-                        return
-                    if len(response) > SMALL_BYTES and self._gate.answer_line.must_wait():
-                        self._read_later(payload, call, execute)
-                    else:
-                        call.reply(response)
-                    return
-                except KvError as refused:
-                    error = refused
-            call.fail(error.code, error.message)
-
-        if is_serializable:
-            answer(None)
-        else:
-            self._gate.linearizable(answer)
-
-    def _read_later(self, payload: bytes, call: UnaryCall, execute: Callable[[], bytes | None]) -> None:
-        """Read again once there is room for a large answer."""
-        charged_bytes = self._gate.charge(payload)
-
-        def answer() -> None:
-            self._gate.release(charged_bytes)
-            try:
-                response = None if call.is_cancelled else execute()
-                if response is not None:
-                    call.reply(response)
-            except Exception as error:
-                refusal = refusal_for(error, "a large answer")
-                call.fail(refusal.code, refusal.message)
-
-        self._gate.answer_line.join(call, answer)
 
     def _reply(self, response: Message, call: UnaryCall) -> None:
         # All responses have their header in the same field, so one type can stand for all.

@@ -1,0 +1,117 @@
+"""Answers ranges and read-only transactions, which need no log entry.
+
+A request that waits is an object rather than closures.  Compiled closures that call each other form a cycle,
+and collecting those took a tenth of a read's time.
+"""
+
+from __future__ import annotations
+
+from kvnode.api.answer_line import SMALL_BYTES
+from kvnode.api.gate import Gate
+from kvnode.api.port import UnaryCall
+from kvnode.api.services.long_ranges import LongRanges
+from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
+from kvnode.read.range_read import encode_key, is_one_key
+from kvnode.server.unexpected import refusal_for
+from kvnode.status import KvError
+
+__all__ = ["Read"]
+
+
+class Read:
+    """One checked request, until it is answered or ``long_ranges`` takes it over.
+
+    Args:
+        request: the parsed request, or only the key of a plain get.
+    """
+
+    __slots__ = ("_call", "_charged_bytes", "_gate", "_long_ranges", "_payload", "_request")
+
+    def __init__(
+        self,
+        gate: Gate,
+        long_ranges: LongRanges,
+        payload: bytes,
+        request: bytes | RangeRequest | TxnRequest,
+        call: UnaryCall,
+    ) -> None:
+        self._gate = gate
+        self._long_ranges = long_ranges
+        self._payload = payload
+        self._request = request
+        self._call = call
+        self._charged_bytes = 0
+
+    def start(self, is_serializable: bool) -> None:
+        """Answer at once if ``is_serializable``, otherwise when local state is known to be current."""
+        if is_serializable:
+            self._answer(None)
+        else:
+            self._charged_bytes = self._gate.charge(self._payload)
+            self._gate.linearizable(self._answer)
+
+    def _answer(self, error: KvError | None) -> None:
+        gate, call = self._gate, self._call
+        self._release()
+        if error is None:
+            try:
+                gate.check_filled()
+                response = self._execute()
+                if response is None:
+                    return
+                if len(response) > SMALL_BYTES and gate.answer_line.must_wait():
+                    self._charged_bytes = gate.charge(self._payload)
+                    gate.answer_line.join(call, self._answer_large)
+                else:
+                    call.reply(response)
+                return
+            except KvError as refused:
+                call.fail(refused.code, refused.message)
+                return
+        call.fail(error.code, error.message)
+
+    def _answer_large(self) -> None:
+        """Read again, now that there is room for a large answer."""
+        call = self._call
+        self._release()
+        try:
+            response = None if call.is_cancelled else self._execute()
+            if response is not None:
+                call.reply(response)
+        except Exception as error:
+            refusal = refusal_for(error, "a large answer")
+            call.fail(refusal.code, refusal.message)
+
+    def _release(self) -> None:
+        if self._charged_bytes:
+            self._gate.release(self._charged_bytes)
+            self._charged_bytes = 0
+
+    def _execute(self) -> bytes | None:
+        """Return the answer, or None if ``long_ranges`` will send it."""
+        # Get the state only now: a snapshot may have replaced it while the read waited.
+        applier = self._gate.member.applier
+        # Nothing can change users or roles between this check and the end of a short read.
+        if applier.auth.is_enabled:
+            self._check()
+        request = self._request
+        if isinstance(request, bytes):
+            view = applier.store.view()
+            return self._gate.encoded_header(view.revision) + encode_key(view, request)
+        if isinstance(request, RangeRequest) and is_one_key(request):
+            view = applier.store.view()
+            return self._gate.encoded_header(view.revision) + encode_key(view, request.key, request)
+        return self._long_ranges.read(self._call, request, self._check)
+
+    def _check(self) -> None:
+        """Raise unless the caller has permission."""
+        caller, request = self._gate.reader(self._call), self._request
+        if caller is None:
+            return
+        applier = self._gate.member.applier
+        if isinstance(request, bytes):
+            applier.auth.check_read(caller, request)
+        elif isinstance(request, RangeRequest):
+            applier.permissions.check_range(caller, request)
+        else:
+            applier.permissions.check_txn(caller, request)
