@@ -58,18 +58,30 @@ def test_a_read_waits_until_its_index_is_applied():
     assert outcomes.results == [("a", None)]
 
 
-def test_the_answer_to_an_old_round_is_ignored():
+def test_a_late_answer_confirms_only_the_reads_before_its_round():
     reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
-    reads.add(outcomes.of("a"), 0.0)
-    old = begun(reads)
-    new = begun(reads, RETRY_S)
-    reads.add(outcomes.of("b"), RETRY_S)
-    reads.confirmed(5, old)
-    reads.applied(5)
-    assert outcomes.results == []
-    reads.confirmed(7, new)
-    reads.applied(7)
-    assert outcomes.results == [("a", None)]
+    contexts = []
+    for number, name in enumerate("abc"):
+        reads.add(outcomes.of(name), number * RETRY_S)
+        contexts.append(begun(reads, number * RETRY_S))
+    reads.add(outcomes.of("d"), 2 * RETRY_S)
+    for round_number, answered in ((0, "a"), (0, "a"), (2, "abc"), (1, "abc")):
+        reads.confirmed(5, contexts[round_number])
+        reads.applied(5)
+        assert outcomes.results == [(name, None) for name in answered]
+
+
+def test_a_late_answer_for_expired_reads_confirms_no_other():
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
+    contexts = []
+    for now_s, name in enumerate("abc"):
+        reads.add(outcomes.of(name), now_s)
+        contexts.append(begun(reads, now_s))
+    reads.expire(7.5)
+    for context, ended in zip(contexts, ("a", "ab", "abc"), strict=True):
+        reads.confirmed(5, context)
+        reads.applied(5)
+        assert [name for name, _ in outcomes.results] == [*ended]
 
 
 def test_contexts_differ_between_members_processes_and_rounds():

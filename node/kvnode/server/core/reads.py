@@ -1,8 +1,8 @@
 """Linearizable reads in batches: one round of the quorum serves all reads that arrived before it.
 
-This is ReadIndex, Raft thesis section 6.4.  At most one round is under way; reads that arrive
-meanwhile share the next.  Each round has a context that is never used again, so that a late
-confirmation of an abandoned round can't be taken for a newer one's.
+This is ReadIndex, Raft thesis section 6.4.  Reads that arrive during a round share the next.  Each
+round has a context that is never used again, so a late confirmation counts only for the reads that
+arrived before its round.  It must count, or no read would succeed while rounds take over ``RETRY_S``.
 """
 
 from collections import deque
@@ -55,7 +55,8 @@ class Reads:
         self._timeout_s = timeout_s
         self._arrived: _Batch = []
         self._asked: _Batch = []
-        self._context = b""
+        #: By the context of each unanswered round: it confirms this many of the first reads in ``_asked``.
+        self._rounds: dict[bytes, int] = {}
         self._asked_s = 0.0
         #: Confirmed reads whose index is not applied yet, ordered by index.
         self._confirmed: list[tuple[int, _Batch]] = []
@@ -95,9 +96,15 @@ class Reads:
         self._asked += self._arrived
         self._arrived = []
         self._counter += 1
-        self._context = self._prefix + self._counter.to_bytes(8, "big")
+        context = self._prefix + self._counter.to_bytes(8, "big")
+        self._rounds[context] = len(self._asked)
         self._asked_s = now_s
-        return self._context
+        return context
+
+    def _take_asked(self, count: int) -> _Batch:
+        taken, self._asked = self._asked[:count], self._asked[count:]
+        self._rounds = {context: each - count for context, each in self._rounds.items() if each > count}
+        return taken
 
     def leader_changed(self) -> None:
         """Ask the new leader in the next turn instead of waiting for the old one."""
@@ -109,9 +116,9 @@ class Reads:
         Returns:
             Whether reads arrived meanwhile, so that another round is due.
         """
-        if context == self._context and self._asked:
-            self._confirmed.append((index, self._asked))
-            self._asked = []
+        count = self._rounds.get(context, 0)
+        if count:
+            self._confirmed.append((index, self._take_asked(count)))
         return bool(self._arrived)
 
     def applied(self, index: int) -> None:
@@ -157,7 +164,7 @@ class Reads:
         error = LeaderFailureTimeoutError if after_loss else RequestTimeoutError
         late: list[ReadDone] = []
         self._arrived = _split(self._arrived, now_s, late)
-        self._asked = _split(self._asked, now_s, late)
+        self._take_asked(len(self._asked) - len(_split(self._asked, now_s, late)))
         confirmed = [(index, _split(batch, now_s, late)) for index, batch in self._confirmed]
         self._confirmed = [(index, batch) for index, batch in confirmed if batch]
         self.failed += len(late)
@@ -170,6 +177,7 @@ class Reads:
         batches = [self._arrived, self._asked, *(batch for _, batch in self._confirmed)]
         batches.append([(0.0, done) for done in self.ready])
         self._arrived, self._asked, self._confirmed = [], [], []
+        self._rounds.clear()
         self.ready.clear()
         self._urgent.clear()
         for batch in batches:

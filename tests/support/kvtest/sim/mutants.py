@@ -315,8 +315,8 @@ MUTANTS = (
         "late-confirmation-counts",
         "accepts the confirmation of an earlier round of reads",
         "kvnode.server.core.reads:Reads.confirmed",
-        "if context == self._context and self._asked:",
-        "if self._asked:",
+        "count = self._rounds.get(context, 0)",
+        "count = len(self._asked)",
         "bad-network",
     ),
     # Applying.
