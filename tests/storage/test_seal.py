@@ -97,8 +97,8 @@ def test_a_failed_batch_does_not_delete_the_seal_before_it(monkeypatch: pytest.M
         patch.setattr(MemoryEngine, "write", _failing_write)
         with pytest.raises(StorageError):
             machine.put(b"k")
-    while machine.applier.store.compact_step(100):
-        pass
+    assert machine.applier.store.current_revision == sealed.revision
+    machine.applier.store.compact_step(100)
     assert read_seal(machine.engine) == sealed
 
 

@@ -222,7 +222,7 @@ class Applier:
             self._handlers,
             gate=self._gate,
             position=lambda: self._index,
-            revision=lambda: self.store.current_revision,
+            revision=lambda: self.store.writer_revision,
         )
         self._batch: WriteBatch = engine.batch()
 
@@ -346,9 +346,7 @@ class Applier:
 
     def _pause(self, work: Step = None) -> Steps[None]:
         """End a step, and begin the next one after ``work``."""
-        self.store.pause()
         yield work
-        self.store.resume()
         self._step_until_s = self.store.operations.clock() + STEP_S
         self._is_late = False
 
@@ -428,19 +426,19 @@ class Applier:
         if self._cluster.refuses_writes or self._cluster.has_no_space:
             return self._alarm_error()
         key, value_at = read_put(payload)
+        response: PutResponse | None = None
         if key:
             self._writer.set(key, payload[value_at:], 0)
-            revision = self.store.commit()
-            return Written(revision, 0) if wants_answer else None
-        request = parse(PutRequest, payload)
-        check_put(request)
-        refusal = self._writer.refusal(request)
-        if refusal is not None:
-            return refusal
-        response = PutResponse() if wants_answer else None
-        self._writer.put(request, response)
-        self.store.commit()
-        return response
+        else:
+            request = parse(PutRequest, payload)
+            check_put(request)
+            refusal = self._writer.refusal(request)
+            if refusal is not None:
+                return refusal
+            response = PutResponse() if wants_answer else None
+            self._writer.put(request, response)
+        revision = self.store.commit()
+        return Written(revision, 0) if key and wants_answer else response
 
     def _delete_range(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
@@ -606,7 +604,7 @@ class Applier:
         return handler(payload, wants_answer) if self.features.allows(kind) else LevelTooLowError()
 
     def _header(self) -> ResponseHeader:
-        return ResponseHeader(revision=self.store.current_revision)
+        return ResponseHeader(revision=self.store.writer_revision)
 
     @property
     def is_corrupt(self) -> bool:

@@ -127,7 +127,7 @@ class ClusterCommands:
             self._update_alarm_flags()
         if not wants_answer:
             return None
-        response = AlarmResponse(header=ResponseHeader(revision=self._store.current_revision))
+        response = AlarmResponse(header=ResponseHeader(revision=self._store.writer_revision))
         for member_id, alarm in pairs:
             response.alarms.add(memberID=member_id, alarm=AlarmType.ValueType(alarm))
         return response
@@ -156,7 +156,7 @@ class ClusterCommands:
     def _feature_level(self, payload: bytes, wants_answer: bool) -> _Result | None:
         self.features.apply(payload, self.membership.members.keys(), self._writes)
         self.membership_changed = True  # the level decides who can be a member
-        return ResponseHeader(revision=self._store.current_revision) if wants_answer else None
+        return ResponseHeader(revision=self._store.writer_revision) if wants_answer else None
 
     def conf_change(
         self,

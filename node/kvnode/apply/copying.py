@@ -84,7 +84,7 @@ class Copying:
 
         The source has compacted their deletions.  They get the next revision, which ends up compacted too.
         """
-        store, main = self._store, self._store.current_revision + 1
+        store, main = self._store, self._store.writer_revision + 1
         records = yield from self._checked_records(data)
         if any(record.main != main for record in records) or len(kept) % _KEPT.size:
             raise MalformedCommandError("a refill with other revisions than the next")
@@ -119,9 +119,9 @@ class Copying:
         """Go to the snapshot's revision, and take its leases, users and compaction mark."""
         store = self._store
         changes = _decoded(data)
-        if not store.current_revision <= revision < _MAX_NUMBER:
-            raise DivergedError(f"its snapshot has revision {revision}, not {store.current_revision} or more")
-        if revision > store.current_revision:
+        if not store.writer_revision <= revision < _MAX_NUMBER:
+            raise DivergedError(f"its snapshot has revision {revision}, not {store.writer_revision} or more")
+        if revision > store.writer_revision:
             store.move_to(revision, 1)
             store.commit()
         for lease_id in self._lessor.ids():
@@ -143,7 +143,7 @@ class Copying:
 
     def _checked_records(self, data: bytes) -> Steps[list[_Record]]:
         records: list[_Record] = []
-        last = (self._store.current_revision, MAX_SUB)
+        last = (self._store.writer_revision, MAX_SUB)
         with _malformed("records"):
             encoded = [(split_revision_key(key), value) for key, value in decode_records(data).items()]
         for (main, sub, is_deletion), value in encoded:
@@ -186,11 +186,11 @@ class Copying:
                 self._replace_users(_users(change.data))
             case Kind.COMPACTION:
                 mark = int.from_bytes(change.data, "big", signed=True)
-                if store.compact_revision < mark <= store.current_revision:
+                if store.writer_compact_revision < mark <= store.writer_revision:
                     store.compact(mark)
 
     def _events(self, change: Change, batch: WriteBatch) -> Steps[None]:
-        store, main = self._store, self._store.current_revision + 1
+        store, main = self._store, self._store.writer_revision + 1
         events = parse(WatchResponse, change.data).events
         if change.revision != main or not 0 < len(events) <= MAX_SUB:
             raise MalformedCommandError(f"{len(events)} events of revision {change.revision}, not of {main}")

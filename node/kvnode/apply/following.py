@@ -96,14 +96,14 @@ class Following:
         store, auth = self._store, self._auth
         return (
             self._state.phase == FollowState.NONE
-            and (store.current_revision, store.compact_revision) == (FIRST_REVISION, NEVER_COMPACTED)
+            and (store.writer_revision, store.writer_compact_revision) == (FIRST_REVISION, NEVER_COMPACTED)
             and not (len(self._lessor) or auth.user_names() or auth.role_names())
         )
 
     def check_empty(self) -> None:
         if not self.is_empty:
             raise FollowRefusedError(
-                f"only a new cluster can follow, but this one is at revision {self._store.current_revision}"
+                f"only a new cluster can follow, but this one is at revision {self._store.writer_revision}"
                 f" and has {len(self._lessor)} leases, {len(self._auth.user_names())} users"
                 f" and {len(self._auth.role_names())} roles"
             )
@@ -118,7 +118,7 @@ class Following:
             result = refusal
         else:
             result = FollowResponse(state=self._state)
-            result.header.revision = self._store.current_revision
+            result.header.revision = self._store.writer_revision
         if (after := self._state.SerializeToString()) != before:
             batch.put(FOLLOW_KEY, after)
             self._cluster.set_following(is_on=self._state.phase in _ON)
@@ -189,7 +189,7 @@ class Following:
             copying.users(request.data)
         elif request.step == FollowRequest.PROMOTE:
             is_asked = state.switch_id == state.fence_id == request.switch_id != 0
-            if not is_asked or request.revision != self._store.current_revision:
+            if not is_asked or request.revision != self._store.writer_revision:
                 raise _OvertakenError
             state.pause_ms = request.pause_ms
             self._promote(batch)
@@ -207,7 +207,7 @@ class Following:
         if state.phase == FollowState.NONE:
             self.check_empty()
             state.phase = FollowState.FILLING
-        if state.phase == FollowState.FILLING and self._store.current_revision == FIRST_REVISION:
+        if state.phase == FollowState.FILLING and self._store.writer_revision == FIRST_REVISION:
             state.source_id = wanted.source_id  # nothing was copied yet
         elif wanted.source_id != state.source_id:
             raise FollowRefusedError(
@@ -224,7 +224,7 @@ class Following:
 
     def _promote(self, batch: WriteBatch) -> None:
         state = self._state
-        state.phase, state.switched_revision = FollowState.SWITCHED, self._store.current_revision
+        state.phase, state.switched_revision = FollowState.SWITCHED, self._store.writer_revision
         state.switch_id, state.refusal, state.problem = 0, "", ""
         self._drop_parts(batch)
 

@@ -64,7 +64,7 @@ class KeyWriter:
                 previous = store.index.latest(key)
                 if previous:
                     response.prev_kv.CopyFrom(store.previous_pair(previous))
-            response.header.revision = store.current_revision + 1
+            response.header.revision = store.writer_revision + 1
         self.set(key, value, lease)
 
     def set(self, key: bytes, value: bytes, lease: int) -> None:

@@ -41,11 +41,9 @@ class RevisionHash:
     """
 
     def __init__(self, store: Store, revision: int = 0) -> None:
-        if revision > 0:
-            store.check_revision(revision)
         self._store = store
         #: The last revision included.
-        self.revision = revision if revision > 0 else store.current_revision
+        self.revision = store.view().choose(revision)
         #: Hashes of two members are comparable only if this is equal too.
         self.compact_revision = store.compact_revision
         #: The CRC-32C so far.

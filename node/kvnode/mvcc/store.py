@@ -6,9 +6,10 @@ applier writes: it opens a batch, makes changes, closes each transaction with ``
 once the engine has written it.  Until then, reads get new records from memory, so a transaction sees its own
 writes.
 
-A batch with a long command is applied in steps.  Between them the applier calls ``pause``, and everyone else
-sees the state before the batch.  The index has all the versions for that: such reads are reads at an older
-revision.
+``current_revision`` and ``compact_revision`` are those of the written state, and move only when a batch ends.
+The applier has its own pair, ``writer_revision`` and ``writer_compact_revision``.  So nobody else sees a
+batch that takes several steps, or one that has failed.  The index has all the versions for that: such reads
+are reads at an older revision.
 
 Applying a compaction (``compact``) only moves the compact revision.  Each member then deletes the unreadable
 records in slices with ``compact_step``, at its own pace.
@@ -106,8 +107,6 @@ class Store:
         self.leases: dict[bytes, int] = {}
         seal = read_seal(engine)
         #: The revision at the end of the last batch that the engine has written.
-        self._written_revision = seal.revision
-        #: The revision that reads see.  An open transaction writes at the next one.
         self.current_revision = seal.revision
         #: The hash over all changes.
         self.rolling = RollingHash(seal.hashed_since, seal.rolling_hash)
@@ -146,18 +145,16 @@ class Store:
         #: Size of the previous pairs that the answers of the open batch contain.
         self._previous_bytes = 0
 
+        #: The current revision and the compact revision with the open batch, but not its open transaction.
+        self.writer_revision = self.current_revision
+        self.writer_compact_revision = self.compact_revision
         # The open transaction.
         self._main = self.current_revision + 1
         self._sub = 0
         self._changes: list[Change] = []
-        #: Whether a batch is open.  Others see that only between the steps of a long one.
+        #: Whether a batch is open.  Others see that only between its steps, or if it has failed.
         self.is_open = False
         self._unsaved_before_bytes = 0
-        #: Whether the open batch waits for its next step, and the revisions at which it goes on.
-        self.is_paused = False
-        self._resumed = (self.current_revision, self.compact_revision)
-        #: The compact revision before the open batch.
-        self._written_compact_revision = self.compact_revision
         #: The batch's own methods.
         self._put_record: Callable[[bytes, bytes], None] = _no_batch
         self._put_value: Callable[[bytes, bytes, bytes, int], int] = _no_batch
@@ -175,27 +172,15 @@ class Store:
 
     def view(self) -> "View":
         """Return a view of all that the engine has written."""
-        return View(self, self._written_revision, self._written_compact_revision)
+        return View(self, self.current_revision, self.compact_revision)
 
     def writer_view(self) -> "View":
         """Return a view that includes the open batch and transaction, up to their next change."""
-        return View(self, self.read_revision, self.compact_revision)
+        return View(self, self.read_revision, self.writer_compact_revision)
 
     def is_latest(self, revision: int) -> bool:
         """Whether the latest versions in the index are those of ``revision``."""
         return revision == (self._main if self._sub else self._main - 1)
-
-    def check_revision(self, revision: int) -> None:
-        """Raise if ``revision`` can't be read.
-
-        Raises:
-            FutureRevisionError: it is above the current revision.
-            CompactedError: it is below the compact revision.  The compact revision itself can be read.
-        """
-        if revision > self.read_revision:
-            raise FutureRevisionError
-        if revision < self.compact_revision:
-            raise CompactedError
 
     def record(self, packed: int) -> bytes:
         """Return the record of a change.
@@ -365,17 +350,6 @@ class Store:
         else:
             self.leases.pop(key, None)
 
-    def pause(self) -> None:
-        """Show the state before the open batch until ``resume``."""
-        self._resumed = (self.current_revision, self.compact_revision)
-        self.current_revision, self.compact_revision = self._written_revision, self._written_compact_revision
-        self.is_paused = True
-
-    def resume(self) -> None:
-        """Go on with the open batch."""
-        self.current_revision, self.compact_revision = self._resumed
-        self.is_paused = False
-
     @property
     def has_changes(self) -> bool:
         """Whether the open transaction has any changes."""
@@ -394,18 +368,18 @@ class Store:
     @property
     def read_revision(self) -> int:
         """The revision that a read inside the open transaction sees."""
-        return self.current_revision + 1 if self._sub and not self.is_paused else self.current_revision
+        return self.writer_revision + 1 if self._sub else self.writer_revision
 
     def commit(self) -> int:
-        """Close the transaction.  Return the current revision, which is one higher if there were changes."""
+        """Close the transaction.  Return ``writer_revision``, which is higher if there were changes."""
         if self._sub:
             main = self._main
             self._committed.append((main, self._changes))
             self._changes = []
             self._sub = 0
-            self.current_revision = main
+            self.writer_revision = main
             self._main = main + 1
-        return self.current_revision
+        return self.writer_revision
 
     def compact(self, revision: int) -> None:
         """Set the compact revision, in the open batch.
@@ -414,17 +388,17 @@ class Store:
             CompactedError: it was compacted already.
             FutureRevisionError: it is above the current revision.
         """
-        if revision <= self.compact_revision:
+        if revision <= self.writer_compact_revision:
             raise CompactedError
-        if revision > self.current_revision:
+        if revision > self.writer_revision:
             raise FutureRevisionError
-        self.compact_revision = revision
+        self.writer_compact_revision = revision
         self._put_record(COMPACT_KEY, _encode(revision))
 
     def checkpoint(self, index: int) -> None:
         """Record the rolling hash after log entry ``index``, the last one in the open batch so far."""
         self.rolling.add(self._committed)
-        self.rolling.checkpoint(index, self.current_revision)
+        self.rolling.checkpoint(index, self.writer_revision)
 
     def complete(self, index: Index, term: Term) -> list[RevisionChanges]:
         """Add the last record to the open batch, which the caller then writes.
@@ -439,15 +413,15 @@ class Store:
         rolling = self.rolling
         rolling.add(committed)
         key, value = seal_record(
-            self.current_revision, index, term, rolling.since_revision, rolling.end_batch()
+            self.writer_revision, index, term, rolling.since_revision, rolling.end_batch()
         )
         self._put_record(key, value)
         return committed
 
     def end(self) -> None:
         """Close the batch, after the engine has written it."""
-        self._written_revision = self.current_revision
-        self._written_compact_revision = self.compact_revision
+        self.current_revision = self.writer_revision
+        self.compact_revision = self.writer_compact_revision
         self.is_open = False
         self._put_record = self._put_value = _no_batch
         if self._young_bytes > CACHE_GENERATION_BYTES:
@@ -463,7 +437,7 @@ class Store:
     def compact_step(self, limit: int) -> bool:
         """Check the next ``limit`` records and delete the unreadable ones.  Return whether more remain.
 
-        Does nothing while a batch is paused, or while a reader holds the records.
+        Does nothing while a batch is open, or while a reader holds the records.
 
         The walk covers only the changes since the previous compaction, because only a newer change makes a
         version unreadable.  A record is deleted only after the newer record that makes it unreadable was
@@ -471,7 +445,7 @@ class Store:
         """
         if not self.is_compacting:
             return False
-        if self.is_paused:
+        if self.is_open:
             return True
         if not self._choose_target():
             return True
@@ -485,9 +459,7 @@ class Store:
         for db_key, record, size in self.engine.outlines(start, stop):
             if is_seal_key(db_key):
                 seen += 1
-                # Don't compare with the current revision: a failed batch may have raised that without writing
-                # a seal.
-                if (revision := split_seal_key(db_key)) < self._written_revision:
+                if (revision := split_seal_key(db_key)) < self.current_revision:
                     batch.delete_record(db_key, revision, record, size)
                 continue
             if seen >= limit:
