@@ -28,8 +28,8 @@ MODULES = """
 api/catch_up api/gate api/services/kv api/services/reading api/services/watch api/token_wait
 apply/applier apply/checks
 apply/cluster_commands apply/commands apply/updates apply/writes apply/written base/counting base/pieces
-base/turn lease/lessor mvcc/events mvcc/key_blocks mvcc/key_index mvcc/operations mvcc/records mvcc/revision
-mvcc/rolling mvcc/store mvcc/watch mvcc/watchers mvcc/wire
+base/turn lease/lessor mvcc/compaction mvcc/events mvcc/key_blocks mvcc/key_index mvcc/loading mvcc/operations
+mvcc/records mvcc/revision mvcc/rolling mvcc/store mvcc/view mvcc/watch mvcc/watchers mvcc/wire
 net/tls_stream raft/follower raft/leader raft/log
 raft/messages raft/pacing raft/progress raft/quorum raft/raw_node raft/read_index raft/read_rounds raft/ready
 raft/replication raft/state raft/step raft/tracker raft/types read/range_read rpc/http2/allowance

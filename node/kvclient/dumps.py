@@ -137,7 +137,7 @@ def state_documents(
 def _whole(state: "ReadView") -> Iterator[Json]:
     from kvnode.apply.membership import Membership
     from kvnode.auth.store import AuthStore
-    from kvnode.mvcc.store import COMPACT_KEY
+    from kvnode.mvcc.compaction import COMPACT_KEY
     from kvnode.storage.seal import read_seal
 
     seal = read_seal(state)

@@ -155,7 +155,7 @@ async def test_compactions_wait_for_a_range_that_has_begun(
         answer = await served.client.kv("KV/Range", request)
     assert answer.kvs == before.kvs
     assert answer.header.revision == KEYS + 1 < store.compact_revision
-    assert not store.held
+    assert not store.compactor.held
     await eventually(lambda: not store.compact_step(1000), what="the compaction ends")
     _, message = await served.client.refused(
         "KV/Range", pb.RangeRequest(key=b"k", range_end=b"l", revision=KEYS)
@@ -400,5 +400,5 @@ async def test_a_failed_prefetch_does_not_stop_later_ranges_or_compactions(
         patch.setattr(MemoryEngine, "plan_prefetch", lambda *_: fail)
         code, _ = await served.client.refused("KV/Range", EVERYTHING)
     assert code is not StatusCode.DEADLINE_EXCEEDED
-    assert not served.member.applier.store.held
+    assert not served.member.applier.store.compactor.held
     assert (await served.client.kv("KV/Range", EVERYTHING)).count == KEYS

@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 from kvnode.base.steps import finish
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
+from kvnode.mvcc.view import View
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read import range_read
 from kvnode.read.range_read import RangeRead
@@ -65,7 +66,7 @@ def test_a_range_in_slices_returns_the_state_at_its_start(small_slices, chance):
         request = random_request(machine, chance)
         with mock.patch.multiple(range_read, STEP_KEYS=1000, STEP_BYTES=2**20):
             expected = encode_range(store, request)
-        reading = RangeRead(store.view(), request)
+        reading = RangeRead(View(store), request)
         header_revision = store.current_revision
         for _ in reading.steps():
             change(machine, chance)
@@ -86,7 +87,7 @@ def test_a_transaction_in_slices_returns_the_same(small_slices, chance):
         compare = rpc.Compare(key=KEYS[0], target=rpc.Compare.VERSION, result=rpc.Compare.GREATER)
         request = rpc.TxnRequest(success=branches[0], failure=branches[1], compare=[compare])
         expected = execute_read_txn(store, request)
-        reading = TxnRead(store.view(), request)
+        reading = TxnRead(View(store), request)
         for _ in reading.steps():
             change(machine, chance)
         header = rpc.TxnResponse()
@@ -102,7 +103,7 @@ def test_the_size_of_a_slice_is_limited(small_slices):
         machine.put(key, b"v")
     store = machine.applier.store
     steps = 0
-    reading = RangeRead(store.view(), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
+    reading = RangeRead(View(store), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
     for _ in reading.steps():
         steps += 1
     assert steps >= len(KEYS) // 7
@@ -113,7 +114,7 @@ def test_a_compaction_between_slices_ends_a_range(small_slices):
     for key in KEYS:
         machine.put(key, b"v")
     store = machine.applier.store
-    reading = RangeRead(store.view(), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
+    reading = RangeRead(View(store), rpc.RangeRequest(key=b"\0", range_end=b"\0"))
     steps = reading.steps()
     next(steps)
     machine.put(b"a", b"1")
@@ -128,7 +129,7 @@ def test_a_future_revision_is_refused_at_once():
     machine = StateMachine()
     machine.put(b"a", b"1")
     with pytest.raises(FutureRevisionError):
-        RangeRead(machine.applier.store.view(), rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=9))
+        RangeRead(View(machine.applier.store), rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=9))
 
 
 @pytest.mark.parametrize(
@@ -152,7 +153,7 @@ def test_a_range_yields_only_if_it_reads_many_pairs(monkeypatch, fields, expecte
     for key in [*KEYS, *KEYS]:
         machine.put(key, b"v")
     request = rpc.RangeRequest(**{"key": b"\0", "range_end": b"\0", **fields})
-    assert bool(list(RangeRead(machine.applier.store.view(), request).steps())) == expected
+    assert bool(list(RangeRead(View(machine.applier.store), request).steps())) == expected
 
 
 def test_a_range_of_a_few_large_pairs_yields(small_slices):
@@ -162,7 +163,7 @@ def test_a_range_of_a_few_large_pairs_yields(small_slices):
 
     def yields(**fields):
         request = rpc.RangeRequest(key=b"\0", range_end=b"\0", **fields)
-        return bool(list(RangeRead(machine.applier.store.view(), request).steps(1000)))
+        return bool(list(RangeRead(View(machine.applier.store), request).steps(1000)))
 
     assert yields()
     assert not yields(limit=4)

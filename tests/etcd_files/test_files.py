@@ -15,8 +15,8 @@ from kvclient.stores import StoreOptions
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.etcd_files.pages import BRANCH, HEADER, LEAF, Meta, newest_meta
 from kvnode.etcd_files.schema import BUCKETS, FINISHED, SCHEDULED, encode_lease, revision_bytes
+from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY
 from kvnode.mvcc.records import encode_record
-from kvnode.mvcc.store import COMPACT_KEY, COMPACTED_KEY
 from kvnode.storage.errors import SnapshotError
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import place_of

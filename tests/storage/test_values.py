@@ -17,6 +17,7 @@ from kvnode.apply.faults import apply_again
 from kvnode.apply.genesis import write_genesis
 from kvnode.base.steps import Steps, finish
 from kvnode.mvcc.store import Store
+from kvnode.mvcc.view import View
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
@@ -250,7 +251,7 @@ class Model(RuleBasedStateMachine):
         """Even if the kernel drops the prefetched values again, a list ends."""
         store = Store(self.member.state)
         self.member.drop_cache()
-        reading = RangeRead(store.view(), EVERYTHING)
+        reading = RangeRead(View(store), EVERYTHING)
         for prefetch in reading.steps():
             if prefetch and is_prefetched:
                 prefetch()

@@ -17,7 +17,8 @@ from kvnode.apply.errors import ApplyError, CorruptClusterError, MalformedComman
 from kvnode.auth.store import AuthStore
 from kvnode.base.steps import Steps
 from kvnode.lease.lessor import Lessor
-from kvnode.mvcc.store import NEVER_COMPACTED, Store
+from kvnode.mvcc.compaction import NEVER_COMPACTED
+from kvnode.mvcc.store import Store
 from kvnode.pb.follow_pb2 import FollowRequest, FollowResponse, FollowState
 from kvnode.status import KvError, StatusCode
 from kvnode.storage.engine import ReadView, WriteBatch

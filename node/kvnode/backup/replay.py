@@ -15,8 +15,8 @@ from typing import Final
 
 from kvnode.auth.store import ENABLED_KEY, REVISION_KEY
 from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Hash, Kind, decode_leases, decode_records
+from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.mvcc.records import encode_tombstone
-from kvnode.mvcc.store import COMPACT_KEY
 from kvnode.pb.kv_pb2 import Event
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError

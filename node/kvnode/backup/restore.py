@@ -19,7 +19,7 @@ from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
 from kvnode.backup.replay import Replay
 from kvnode.etcd_files.opening import open_snapshot
-from kvnode.mvcc.store import COMPACT_KEY
+from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
 from kvnode.raft.types import MemberId
 from kvnode.storage.data_dir import DataDirectory, EngineFactory, Identity

@@ -19,7 +19,7 @@ from kvnode.etcd_files.schema import (
     encode_lease,
     revision_bytes,
 )
-from kvnode.mvcc.store import COMPACTED_KEY, NEVER_COMPACTED
+from kvnode.mvcc.compaction import COMPACTED_KEY, NEVER_COMPACTED
 from kvnode.storage.keyspace import (
     LEASE_PREFIX,
     META_PREFIX,

@@ -26,9 +26,9 @@ from kvnode.etcd_files.schema import (
     decode_lease,
 )
 from kvnode.lease.lessor import MAX_TTL_S
+from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY, NEVER_COMPACTED
 from kvnode.mvcc.records import encode_tombstone, key_of_record
 from kvnode.mvcc.revision import MAX_SUB
-from kvnode.mvcc.store import COMPACT_KEY, COMPACTED_KEY, NEVER_COMPACTED
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM
 from kvnode.raft.types import ConfState, SnapshotMetadata

@@ -1,72 +1,45 @@
 """The multi-version store: keeps every revision of every key in an ordered storage engine.
 
-Records are append-only, ``revision -> KeyValue``.  The index of keys is in memory.  A start rebuilds it from
-a saved copy (see ``index_copy``) and the later records, or from all records if there is none.  Only the
-applier writes: it opens a batch, makes changes, closes each transaction with ``commit``, and ends the batch
-once the engine has written it.  Until then, reads get new records from memory, so a transaction sees its own
-writes.
+Records are append-only, ``revision -> KeyValue``.  The index of keys is in memory.  A start rebuilds it (see
+``loading``).  Only the applier writes: it opens a batch, makes changes, closes each transaction with
+``commit``, and ends the batch once the engine has written it.  Until then, reads get new records from memory,
+so a transaction sees its own writes.
 
 ``current_revision`` and ``compact_revision`` are those of the written state, and move only when a batch ends.
 The applier has its own pair, ``writer_revision`` and ``writer_compact_revision``.  So nobody else sees a
 batch that takes several steps, or one that has failed.  The index has all the versions for that: such reads
 are reads at an older revision.
-
-Applying a compaction (``compact``) only moves the compact revision.  Each member then deletes the unreadable
-records in slices with ``compact_step``, at its own pace.
 """
 
-import struct
 import sys
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Final, NoReturn
 
+from kvnode.mvcc.compaction import COMPACT_KEY, Compactor, encode_mark, read_mark
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.mvcc.events import Change, RevisionChanges
-from kvnode.mvcc.index_copy import FirstPiece, decode_first, decode_keys, encode_first, encode_keys
-from kvnode.mvcc.key_index import FLIPS_KEPT, Flip, KeyIndex
+from kvnode.mvcc.index_copy import FirstPiece, encode_first, encode_keys
+from kvnode.mvcc.loading import RECORD_COST_BYTES, Loaded
 from kvnode.mvcc.operations import Operations
 from kvnode.mvcc.records import (
     encode_record,
     encode_tombstone,
-    key_if_new,
     key_of_record,
-    new_key_fields,
     parse_record,
     value_offset,
 )
-from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, is_tombstone, key_of, pack, parse_key
+from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, key_of, pack, parse_key
 from kvnode.mvcc.rolling import RollingHash
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.raft.types import Index, Term
-from kvnode.storage.engine import Engine, ReadView, WriteBatch
+from kvnode.storage.engine import Engine, WriteBatch
 from kvnode.storage.errors import StorageCorruptError
-from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, meta_key, revision_key, split_seal_key
+from kvnode.storage.keyspace import is_seal_key, revision_key
 from kvnode.storage.seal import read_seal, seal_record
 from kvnode.storage.values import LARGE_BYTES
 
-__all__ = [
-    "COMPACTED_KEY",
-    "COMPACT_KEY",
-    "DROPPED_KEY",
-    "NEVER_COMPACTED",
-    "Store",
-    "View",
-    "read_compact_revision",
-]
-
-#: Both values are signed 64-bit big-endian: the compact revision, and the compact revision up to which all
-#: unreadable records have been deleted.
-COMPACT_KEY: Final = meta_key("compact_revision")
-COMPACTED_KEY: Final = meta_key("compacted_revision")
-
-#: How many bytes of records compactions have deleted in all, as an unsigned 64-bit number.  A start needs it
-#: to compute the size of the retained records from a saved index.
-DROPPED_KEY: Final = meta_key("dropped_bytes")
-
-#: The compact revision of a store that was never compacted, as etcd reports it.
-NEVER_COMPACTED: Final = -1
+__all__ = ["Store"]
 
 #: The cache has two generations of this size.  It keeps records that were written, or read one at a time:
 #: they are often read again soon, for watch events with the previous pair or for read-modify-write.
@@ -75,13 +48,6 @@ CACHE_GENERATION_BYTES: Final = 8 * 2**20
 #: Save the index when the records since the last save are larger than both this limit and the saved index.
 #: A start reads this much in about a second.
 UNSAVED_BYTES: Final = 256 * 2**20
-
-#: Reading a record at a start takes as long as reading this many bytes.
-RECORD_COST_BYTES: Final = 1000
-
-#: In a step of a compaction, this many bytes count as another record.  If only records counted, a step over
-#: large values would block the event loop for as long as a slow disk needs to read hundreds of megabytes.
-STEP_RECORD_BYTES: Final = 32 * 2**10
 
 #: Size of a put's key in the engine.  A deletion's key has one byte more.
 _PUT_KEY_BYTES: Final = 17
@@ -102,43 +68,31 @@ class Store:
     ) -> None:
         self.engine = engine
         self.operations = operations if operations is not None else Operations()
-        self.index = KeyIndex()
-        #: Lease of each live key that has one.
-        self.leases: dict[bytes, int] = {}
         seal = read_seal(engine)
         #: The revision at the end of the last batch that the engine has written.
         self.current_revision = seal.revision
         #: The hash over all changes.
         self.rolling = RollingHash(seal.hashed_since, seal.rolling_hash)
         #: Reads below this revision fail.
-        self.compact_revision = read_compact_revision(engine)
+        self.compact_revision = read_mark(engine, COMPACT_KEY)
         if self.compact_revision > self.current_revision:
             detail = f"compacted to {self.compact_revision}, but at revision {self.current_revision}"
             raise StorageCorruptError("state database", detail)
-        #: The compact revision whose deletions are done; lower than ``compact_revision`` while a compaction
-        #: runs.
-        self.compacted_revision = _meta(engine, COMPACTED_KEY, NEVER_COMPACTED)
-        #: The views that compactions wait for.
-        self.held: set[View] = set()
-        #: The compact revision of the running or last compaction.  Records of older revisions may be gone.
-        self.intact_revision = self.compact_revision
-        #: The compact revision that waits for held views.  Later views can't be older, so it gets its turn.
-        self._awaited_revision = self.compact_revision
+        loaded = Loaded(engine, saved_index, self.compact_revision, self.current_revision)
+        self.index = loaded.index
+        #: Lease of each live key that has one.
+        self.leases = loaded.leases
+        self.compactor = Compactor(engine, self.index, self.operations)
         #: The store that has taken the place of this one, for example from a snapshot.
         self.replacement: Store | None = None
-        #: Where the running compaction continues, as a packed revision, and where it began.
-        self._compact_cursor = self._compact_start = max(0, self.compacted_revision) << MAIN_SHIFT
         #: Bytes of all retained records, including their keys in the engine.
-        self.retained_bytes = 0
+        self.retained_bytes = loaded.retained_bytes
         #: The revision of the saved copy of the index.  None if there is none, or if saving has failed.
-        self.saved_revision: int | None = None
-        #: See DROPPED_KEY.
-        self._dropped_bytes = int.from_bytes(engine.get(DROPPED_KEY) or b"", "big")
+        self.saved_revision = loaded.saved_revision
         #: What a start has to read: records since the index was saved, without values that are in the log.
-        self._unsaved_bytes = 0
+        self._unsaved_bytes = loaded.read_bytes
         #: The size of the last copy of the index that this process has made.
         self._copy_bytes = 0
-        self._restore(saved_index)
 
         #: What the ranges of a transaction that writes may return.  It affects only this member's answers.
         self.answer_limit_bytes = sys.maxsize
@@ -169,14 +123,6 @@ class Store:
         return len(self.index)
 
     # Reading.
-
-    def view(self) -> "View":
-        """Return a view of all that the engine has written."""
-        return View(self, self.current_revision, self.compact_revision)
-
-    def writer_view(self) -> "View":
-        """Return a view that includes the open batch and transaction, up to their next change."""
-        return View(self, self.read_revision, self.writer_compact_revision)
 
     def is_latest(self, revision: int) -> bool:
         """Whether the latest versions in the index are those of ``revision``."""
@@ -393,7 +339,7 @@ class Store:
         if revision > self.writer_revision:
             raise FutureRevisionError
         self.writer_compact_revision = revision
-        self._put_record(COMPACT_KEY, _encode(revision))
+        self._put_record(COMPACT_KEY, encode_mark(revision))
 
     def checkpoint(self, index: int) -> None:
         """Record the rolling hash after log entry ``index``, the last one in the open batch so far."""
@@ -427,95 +373,31 @@ class Store:
         if self._young_bytes > CACHE_GENERATION_BYTES:
             self._age()
 
-    # Compaction.
-
-    @property
-    def is_compacting(self) -> bool:
-        """Whether a compaction still has records to delete."""
-        return self.compacted_revision < self.compact_revision
-
-    def compact_step(self, limit: int) -> bool:
-        """Check the next ``limit`` records and delete the unreadable ones.  Return whether more remain.
-
-        Does nothing while a batch is open, or while a reader holds the records.
-
-        The walk covers only the changes since the previous compaction, because only a newer change makes a
-        version unreadable.  A record is deleted only after the newer record that makes it unreadable was
-        seen, and that one is never deleted first.  So a walk that a crash interrupts can simply be repeated.
-        """
-        if not self.is_compacting:
-            return False
-        if self.is_open:
-            return True
-        if not self._choose_target():
-            return True
-        target = self.intact_revision
-        batch = self.engine.batch()
-        index = self.index
-        start = key_of(self._compact_cursor)
-        stop = revision_key(max(target, 0) + 1, 0)
-        cursor: int | None = None
-        seen = 0
-        for db_key, record, size in self.engine.outlines(start, stop):
-            if is_seal_key(db_key):
-                seen += 1
-                if (revision := split_seal_key(db_key)) < self.current_revision:
-                    batch.delete_record(db_key, revision, record, size)
-                continue
-            if seen >= limit:
-                cursor = parse_key(db_key)
-                break
-            seen += 1 + len(record) // STEP_RECORD_BYTES
-            packed = parse_key(db_key)
-            key = key_of_record(record)
-            # A key's history is pruned at its first record.  Its other unreadable records skip ``_prune``.
-            if not index.retains(key, packed) or self._prune(batch, key) >= packed:
-                self._drop(batch, packed, db_key, record, size)
-        is_done = cursor is None
-        if cursor is None:
-            batch.put(COMPACTED_KEY, _encode(target))
-            # Not after the target: a deletion exactly there is kept now, and removed by the next compaction.
-            cursor = max(target, 0) << MAIN_SHIFT
-        batch.put(DROPPED_KEY, self._dropped_bytes.to_bytes(8, "big"))
-        self.engine.write(batch, sync=False)
-        self._compact_cursor = cursor
-        if is_done:
-            self.compacted_revision = target
-        return self.is_compacting
-
-    def _choose_target(self) -> bool:
-        """Raise ``intact_revision`` as far as held views allow.  Return whether there is work up to it."""
-        oldest = min([view.oldest_revision for view in self.held], default=self.compact_revision)
-        if self.compact_revision <= oldest or self._awaited_revision <= self.intact_revision:
-            self._awaited_revision = self.compact_revision
-        if self.intact_revision < self._awaited_revision <= oldest:
-            # The previous compaction may have kept deletions at exactly its target, so start from there.
-            self._compact_cursor = min(self._compact_cursor, max(self.intact_revision, 0) << MAIN_SHIFT)
-            self._compact_start = self._compact_cursor
-            self.intact_revision = self._awaited_revision
-        return self.compacted_revision < self.intact_revision
-
-    def _prune(self, batch: WriteBatch, key: bytes) -> int:
-        """Remove a key's unreadable versions from the index.  Return the newest of them, or 0."""
-        unreadable = self.index.prune(key, self.intact_revision)
-        for packed in unreadable:
-            if packed >= self._compact_start:
-                break  # the walk deletes these when it reaches them, or did so before a restart
-            db_key = key_of(packed)
-            self._drop(batch, packed, db_key, *self.engine.outline(db_key))
-        return unreadable[-1] if unreadable else 0
-
     def _age(self) -> None:
         self._old = self._young
         self._young = {}
         self._young_bytes = 0
 
-    def _drop(self, batch: WriteBatch, packed: int, db_key: bytes, outline: bytes, size: int) -> None:
-        batch.delete_record(db_key, packed >> MAIN_SHIFT, outline, size)
-        self.operations.compacted += 1
-        if size:
-            self.retained_bytes -= size + len(db_key)
-            self._dropped_bytes += size + len(db_key)
+    # Compaction.
+
+    @property
+    def compacted_revision(self) -> int:
+        """The compact revision whose deletions are done."""
+        return self.compactor.compacted_revision
+
+    @property
+    def is_compacting(self) -> bool:
+        """Whether a compaction still has records to delete."""
+        return self.compactor.compacted_revision < self.compact_revision
+
+    def compact_step(self, limit: int) -> bool:
+        """Take a ``Compactor.step``, unless a batch is open.  Return whether more records remain."""
+        if self.is_compacting and not self.is_open:
+            compactor = self.compactor
+            before_bytes = compactor.dropped_bytes
+            compactor.step(limit, self.compact_revision, self.current_revision)
+            self.retained_bytes -= compactor.dropped_bytes - before_bytes
+        return self.is_compacting
 
     # Saving the index.
 
@@ -540,7 +422,7 @@ class Store:
         self._unsaved_bytes = self._copy_bytes = 0
         flips, complete_since = self.index.flips
         first = encode_first(
-            FirstPiece(revision, self.retained_bytes, self._dropped_bytes, complete_since, flips)
+            FirstPiece(revision, self.retained_bytes, self.compactor.dropped_bytes, complete_since, flips)
         )
         return revision, chain((first,), self._copied_keys(revision, keys_in_piece))
 
@@ -552,163 +434,6 @@ class Store:
             self._copy_bytes += len(data)
             yield data
 
-    # Start.
-
-    def _restore(self, saved_index: Iterable[bytes]) -> None:
-        """Rebuild the index from its copy and the later records.
-
-        Most records are the only version of a key without a lease.  Their bytes show that without parsing,
-        which halves the time of a start.
-        """
-        # One more than the index keeps: if it is there, the others are complete only after its revision.
-        flips: deque[Flip] = deque(maxlen=FLIPS_KEPT + 1)
-        complete_since = max(self.compact_revision, 0)
-        retained = 0
-        start = REVISION_PREFIX
-        saved = self._restore_copy(saved_index)
-        if saved is not None:
-            self.saved_revision = saved.revision
-            retained = saved.retained_bytes - (self._dropped_bytes - saved.dropped_bytes)
-            flips.extend(saved.flips)
-            complete_since = saved.flips_complete_since
-            start = revision_key(saved.revision + 1, 0)
-        unsaved = 0
-        add_first = self.index.restore_first
-        restore = self.index.restore
-        leases = self.leases
-        main = -1
-        fields = b""
-        for db_key, record, size in self.engine.outlines(start, REVISIONS_END):
-            if is_seal_key(db_key):
-                continue
-            packed = parse_key(db_key)
-            retained += size + len(db_key)
-            unsaved += len(record) + RECORD_COST_BYTES
-            if packed >> MAIN_SHIFT != main:
-                main = packed >> MAIN_SHIFT
-                fields = new_key_fields(main)
-            key = key_if_new(record, fields)
-            if key and add_first(key, packed) == packed:
-                flips.append((main, key, 1))
-                continue
-            message = parse_record(record)
-            key = message.key
-            restore(key, packed, message.create_revision, message.version)
-            if is_tombstone(packed):
-                flips.append((main, key, -1))
-            elif message.version == 1:
-                flips.append((main, key, 1))
-            if message.lease:
-                leases[key] = message.lease
-            elif leases:
-                leases.pop(key, None)
-        if len(flips) > FLIPS_KEPT:
-            complete_since = max(complete_since, flips.popleft()[0])
-        self.index.restored(flips, complete_since)
-        if saved is not None:
-            # Compactions have deleted versions since the copy was made.
-            self.index.prune_all(self.compacted_revision)
-        self.retained_bytes = retained
-        self._unsaved_bytes = unsaved
-
-    def _restore_copy(self, saved_index: Iterable[bytes]) -> FirstPiece | None:
-        """Rebuild the index from its copy.  Return the first piece, or None if the copy is of no use."""
-        index, leases = self.index, self.leases
-        pieces = iter(saved_index)
-        try:
-            first = next(pieces, None)
-            if first is None:
-                return None
-            saved = decode_first(first)
-            # A later compaction may have deleted tombstones that the copy lacks.  Their keys would come back.
-            if not self.compact_revision <= saved.revision <= self.current_revision:
-                return None
-            for data in pieces:
-                piece = decode_keys(data)
-                index.restore_copy(piece)
-                leases.update(zip(piece.leased, piece.leases, strict=True))
-        except (ValueError, IndexError, struct.error):
-            self.index = KeyIndex()
-            leases.clear()
-            return None
-        return saved
-
-
-class View:
-    """The store as it was at one revision, whatever is written later.
-
-    A reader that takes several steps calls ``check`` at the start of each.  Inside ``with view``, compactions
-    wait for the reader, so it must not wait for a client there.
-    """
-
-    def __init__(self, store: Store, revision: int, compact_revision: int) -> None:
-        self.store = store
-        #: The store's current revision and its compact revision when the view was made.
-        self.revision = revision
-        self.compact_revision = compact_revision
-        #: The oldest revision that the reader needs.
-        self.oldest_revision = revision
-
-    def __enter__(self) -> "View":
-        self.hold()
-        return self
-
-    def __exit__(self, kind: object, error: object, traceback: object) -> None:
-        self.release()
-
-    def hold(self) -> None:
-        """Make compactions wait until ``release``."""
-        self.check().held.add(self)
-
-    def release(self) -> None:
-        self.store.held.discard(self)
-
-    def choose(self, revision: int) -> int:
-        """Return the revision to read for a request, in which 0 or less means the view's own.
-
-        Raises:
-            FutureRevisionError: it is above the view's revision.
-            CompactedError: it is below the compact revision.  The compact revision itself can be read.
-        """
-        if revision <= 0:
-            return self.revision
-        if revision > self.revision:
-            raise FutureRevisionError
-        if revision < self.compact_revision or revision < self.store.intact_revision:
-            raise CompactedError
-        self.oldest_revision = min(self.oldest_revision, revision)
-        return revision
-
-    def check(self) -> Store:
-        """Return the store to read in this step.  After a snapshot, it is another one.
-
-        Raises:
-            CompactedError: records of a chosen revision may be gone.  If the view is held, only a snapshot
-                can cause that.
-        """
-        while (replacement := self.store.replacement) is not None:
-            if self in self.store.held:
-                self.store.held.remove(self)
-                replacement.held.add(self)
-            self.store = replacement
-        if self.oldest_revision < self.store.intact_revision:
-            raise CompactedError
-        return self.store
-
-
-def read_compact_revision(engine: ReadView) -> int:
-    """Return the compact revision of a state database."""
-    return _meta(engine, COMPACT_KEY, NEVER_COMPACTED)
-
 
 def _no_batch(*_: object) -> NoReturn:
     raise RuntimeError("a change outside of a batch")
-
-
-def _encode(number: int) -> bytes:
-    return number.to_bytes(8, "big", signed=True)
-
-
-def _meta(engine: ReadView, key: bytes, default: int) -> int:
-    value = engine.get(key)
-    return default if value is None else int.from_bytes(value, "big", signed=True)

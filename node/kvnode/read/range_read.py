@@ -18,8 +18,9 @@ from typing import Final, TypeAlias
 from kvnode.base.steps import Steps, finish
 from kvnode.mvcc.records import encode_record, parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT
-from kvnode.mvcc.store import Store, View
+from kvnode.mvcc.store import Store
 from kvnode.mvcc.stored import Batches, StoredPairs
+from kvnode.mvcc.view import View
 from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
@@ -85,7 +86,7 @@ def encode_key(view: View, key: bytes, request: RangeRequest | None = None) -> b
 
 def execute_range(store: Store, request: RangeRequest) -> RangeResponse:
     """Read a range without a pause.  The header has only the revision.  Raises as ``RangeRead``."""
-    read = RangeRead(store.view(), request)
+    read = RangeRead(View(store), request)
     finish(read.steps())
     response = RangeResponse.FromString(b"".join(read.parts()))
     response.header.revision = read.view.revision

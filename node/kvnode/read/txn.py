@@ -8,7 +8,8 @@ from kvnode.base.steps import Steps
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT
-from kvnode.mvcc.store import Store, View
+from kvnode.mvcc.store import Store
+from kvnode.mvcc.view import View
 from kvnode.mvcc.wire import SUCCEEDED, encode_header, range_op_prefix
 from kvnode.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
 from kvnode.read import range_read
@@ -123,7 +124,7 @@ def check_branch(
                 raise refusal
         elif type(op) is RangeRequest:
             if op.revision:
-                _check_revision(store.writer_view(), op.revision)
+                _check_revision(View(store, is_writer=True), op.revision)
         elif type(op) is Branch:
             check_branch(store, op, put_refusal)
 
@@ -162,7 +163,7 @@ class RangeReader:
         if self._step_bytes >= short_bytes:
             self._step_bytes = 0
             yield None
-        view = view or self._store.writer_view()
+        view = view or View(self._store, is_writer=True)
         if is_one_key(request):
             parts = [encode_key(view, request.key, request)]
         else:

@@ -18,6 +18,7 @@ from kvnode.api.catch_up import CatchUp
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.mvcc.errors import CompactedError
+from kvnode.mvcc.view import View
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.read.range_read import facts_of
 from kvnode.storage.keyspace import prefix_end
@@ -143,7 +144,7 @@ class _Queue:
         """Read the keys at the current revision, then watch what comes after it.  They may be all keys."""
         self._created.clear()
         start, end = self._prefix, prefix_end(self._prefix)
-        with self._member.applier.store.view() as view:
+        with View(self._member.applier.store) as view:
             while True:
                 try:
                     store = view.check()

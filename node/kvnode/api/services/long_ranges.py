@@ -23,7 +23,7 @@ from kvnode.api.gate import REQUEST_COPIES, Gate
 from kvnode.api.port import UnaryCall, sender_in_parts
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Step, Steps
-from kvnode.mvcc.store import View
+from kvnode.mvcc.view import View
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvnode.read import range_read
 from kvnode.read.range_read import RangeRead
@@ -87,7 +87,7 @@ class LongRanges:
         Raises:
             KvError: The requested revision can't be read, or too many readings wait.
         """
-        view = self._member.applier.store.view()
+        view = View(self._member.applier.store)
         read, steps = _begin(view, request)
         try:
             step = next(steps)
@@ -140,7 +140,7 @@ class LongRanges:
         if reading.read.view.store is not store:
             # A snapshot has replaced the state, and may lack the revision.
             reading.read.view.release()
-            reading.read, reading.steps = _begin(store.view(), reading.read.request)
+            reading.read, reading.steps = _begin(View(store), reading.read.request)
             reading.read.view.hold()
         try:
             step = next(reading.steps)

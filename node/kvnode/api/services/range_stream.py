@@ -17,6 +17,7 @@ from kvnode.apply.checks import check_range
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError
 from kvnode.base.scheduler import this_scheduler
+from kvnode.mvcc.view import View
 from kvnode.mvcc.wire import encode_ending, stream_prefix
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import RangeRead, has_filter
@@ -63,7 +64,7 @@ class RangeStreams:
             return
 
     async def _answer(self, request: RangeRequest, call: StreamCall, caller: Caller | None) -> None:
-        view, target_bytes = self._member.applier.store.view(), self._member.config.max_request_bytes
+        view, target_bytes = View(self._member.applier.store), self._member.config.max_request_bytes
         fields: list[bytes] = []
 
         async def write(before: bytes = b"", after: bytes = b"") -> None:

@@ -10,6 +10,7 @@ from kvnode.api.answer_line import SMALL_BYTES
 from kvnode.api.gate import Gate
 from kvnode.api.port import UnaryCall
 from kvnode.api.services.long_ranges import LongRanges
+from kvnode.mvcc.view import View
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvnode.read.range_read import encode_key, is_one_key
 from kvnode.server.unexpected import refusal_for
@@ -96,10 +97,10 @@ class Read:
             self._check()
         request = self._request
         if isinstance(request, bytes):
-            view = applier.store.view()
+            view = View(applier.store)
             return self._gate.encoded_header(view.revision) + encode_key(view, request)
         if isinstance(request, RangeRequest) and is_one_key(request):
-            view = applier.store.view()
+            view = View(applier.store)
             return self._gate.encoded_header(view.revision) + encode_key(view, request.key, request)
         return self._long_ranges.read(self._call, request, self._check)
 

@@ -103,7 +103,7 @@ class Compaction:
         store.compact_step(records)
         took_s = time.perf_counter() - begun_s
         self._stats.compaction_slice_ms.observe(took_s * 1000)
-        if store.compacted_revision == store.intact_revision:
+        if store.compacted_revision == store.compactor.intact_revision:
             return 0, took_s  # it is done, or waits for readers
         fitting = max(int(records * SLICE_S / max(took_s, SLICE_S / 2)), MIN_SLICE_RECORDS)
         self._slice_records = min(fitting, RECORDS_PER_STEP, self._config.compaction_batch_limit)

@@ -22,8 +22,8 @@ from typing import NamedTuple
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER
 from kvnode.config.node import NodeConfig
+from kvnode.mvcc.compaction import NEVER_COMPACTED
 from kvnode.mvcc.rolling import Checkpoint
-from kvnode.mvcc.store import NEVER_COMPACTED
 from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
 from kvnode.raft.quorum import majority
 from kvnode.raft.types import Index

@@ -176,7 +176,7 @@ class LocalMember:
             for _ in self.hub.notify(revision, changes):
                 pass
         store = self.applier.store
-        while store.compact_step(1000) and not store.held:
+        while store.compact_step(1000) and not store.compactor.held:
             pass
         return batch.results[0][1]
 

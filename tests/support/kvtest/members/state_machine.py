@@ -12,8 +12,8 @@ from kvnode.apply.genesis import GENESIS_INDEX, write_genesis
 from kvnode.apply.membership import MemberChange, MemberRecord, encode_member_change
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
+from kvnode.mvcc.compaction import DROPPED_KEY
 from kvnode.mvcc.hashing import RevisionHash
-from kvnode.mvcc.store import DROPPED_KEY
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry, EntryKind, MemberId, encode_conf_change
 from kvnode.status import KvError

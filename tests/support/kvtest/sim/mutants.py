@@ -102,11 +102,12 @@ MUTANTS = (
     Mutant(
         "damaged-state-served",
         "skips the damaged part of its state and serves the rest",
-        "kvnode.mvcc.store:Store._restore",
-        "for db_key, record, size in self.engine.outlines(start, REVISIONS_END):",
-        "def readable():\n"
+        "kvnode.mvcc.loading:Loaded._restore",
+        "for db_key, record, size in engine.outlines(start, REVISIONS_END):",
+        "from kvnode.storage.errors import StorageCorruptError\n"
+        "    def readable():\n"
         "        try:\n"
-        "            yield from self.engine.outlines(start, REVISIONS_END)\n"
+        "            yield from engine.outlines(start, REVISIONS_END)\n"
         "        except StorageCorruptError:\n"
         "            return\n"
         "    for db_key, record, size in readable():",
@@ -501,7 +502,7 @@ MUTANTS = (
         "answers reads while a command is only partly applied",
         "kvnode.mvcc.store:Store.is_latest",
         "return revision ==",
-        "return (self.is_paused and revision == self.current_revision) or revision ==",
+        "return revision == self.current_revision or revision ==",
     ),
     Mutant(
         "watch-ahead-of-batch",
@@ -580,7 +581,7 @@ MUTANTS = (
         "promoted-after-refusal",
         "takes over although the switch was refused",
         "kvnode.apply.following:Following._followers_step",
-        "not is_asked or request.revision != self._store.current_revision",
+        "not is_asked or request.revision != self._store.writer_revision",
         "False",
         "following",
     ),
