@@ -1,13 +1,11 @@
 """Controls a writer that can switch to TLS and back."""
 
-import json
 from dataclasses import dataclass
-from typing import Any
 
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.pods import restricted_pod
-from kvtest.e2e.writer import FETCH, PORT, PROGRAM, Writer, start_listening
+from kvtest.e2e.writer import PORT, PROGRAM, Writer, start_listening
 
 POD = "tls-writer"
 
@@ -26,10 +24,6 @@ class TlsWriter(Writer):
     def use_plaintext(self) -> None:
         self.kubernetes.execute(POD, "rm", "/state/tls")
         self.assert_writes(more=30)
-
-    def _ask(self, path: str) -> dict[str, Any]:
-        url = f"http://127.0.0.1:{PORT}{path}"
-        return json.loads(self.kubernetes.execute(POD, "python", "-c", FETCH, url, timeout_s=180))
 
 
 def start_tls_writer(cluster: Cluster, *, image: str, node: str | None, suffix: str = "") -> TlsWriter:
@@ -51,4 +45,4 @@ def start_tls_writer(cluster: Cluster, *, image: str, node: str | None, suffix: 
         {"name": one["name"], "mountPath": f"/{one['name']}"} for one in pod["spec"]["volumes"]
     ]
     start_listening(cluster.kubernetes, program, pod)
-    return TlsWriter(kubernetes=cluster.kubernetes)
+    return TlsWriter(kubernetes=cluster.kubernetes, name=POD)

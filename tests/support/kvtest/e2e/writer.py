@@ -10,11 +10,14 @@ from kvtest.e2e.pods import restricted_pod
 
 PROGRAM = Path(__file__).with_name("writer_program.py")
 PORT = 8079
-FETCH = (
-    "import sys, urllib.request as r, urllib.error as e\n"
-    "try: print(r.urlopen(sys.argv[1], timeout=120).read().decode())\n"
-    "except e.HTTPError as error: sys.exit(error.read().decode())"
-)
+FETCH = f"""
+import socket, sys
+with socket.create_connection(("127.0.0.1", {PORT}), 120) as connection:
+    connection.sendall(b"GET %s HTTP/1.0\\r\\n\\r\\n" % sys.argv[1].encode())
+    head, _, body = connection.makefile().read().partition("\\n\\n")
+print(body) if head.startswith("HTTP/1.0 200") else sys.exit(body or "no answer")
+"""
+"""The tests run this a hundred times, and importing urllib would take most of its time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,18 +48,13 @@ class Writer:
 
     def assert_writes(self, *, more: int = 20, timeout_s: float = 90) -> None:
         """Wait until more writes are acknowledged."""
-        target = self.progress().acknowledged + more
-        eventually(
-            f"{more} more acknowledged writes",
-            lambda: self.progress().acknowledged >= target,
-            timeout_s,
-        )
+        path = f"/wait?more={more}&seconds={timeout_s}"
+        eventually(f"{more} more acknowledged writes", lambda: self._ask(path)["done"], timeout_s)
 
     def assert_nothing_lost(self) -> int:
         """Check that every acknowledged write can be read. Return their number."""
         answer = self._ask("/verify")
-        assert (answer["missing"], answer["wrong"]) == (0, 0), answer
-        assert self.progress().faults == []
+        assert (answer["missing"], answer["wrong"], answer["faults"]) == (0, 0, []), answer
         return int(answer["checked"])
 
     def assert_copied(self, endpoint: str, count: int) -> None:
@@ -65,9 +63,7 @@ class Writer:
         assert (answer["missing"], answer["wrong"]) == (0, 0), answer
 
     def _ask(self, path: str) -> dict[str, Any]:
-        text = self.kubernetes.execute(
-            self.name, "python", "-c", FETCH, f"http://127.0.0.1:{PORT}{path}", timeout_s=180
-        )
+        text = self.kubernetes.execute(self.name, "python", "-S", "-c", FETCH, path, timeout_s=180)
         answer: dict[str, Any] = json.loads(text)
         return answer
 

@@ -8,6 +8,7 @@ It uses the v3 API through the generated message classes only, so that a bug in 
 a bug in the server. It serves HTTP:
 
     GET /progress[?restart=1]             what is acknowledged, and the longest pause since the last restart
+    GET /wait?more=N&seconds=S            wait for N more acknowledged writes, for at most S seconds
     GET /verify[?endpoint=E][&count=N]    read back the first N writes, linearizably
 """
 
@@ -88,7 +89,7 @@ class Writer:
         self.faults: list[str] = []
         self.failures = 0
         self.last_error = ""
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
         self._last_acknowledged_s = time.monotonic()
         self._longest_pause_s = 0.0
 
@@ -117,6 +118,12 @@ class Writer:
             self._last_acknowledged_s = now_s
             self.revision = revision
             self.acknowledged += 1
+            self._lock.notify_all()
+
+    def wait(self, more: int, timeout_s: float) -> dict[str, object]:
+        with self._lock:
+            target = self.acknowledged + more
+            return {"done": self._lock.wait_for(lambda: self.acknowledged >= target, timeout_s)}
 
     def progress(self, *, restart: bool) -> dict[str, object]:
         """Return the progress. ``restart`` also restarts the measurement of the longest pause."""
@@ -157,6 +164,7 @@ class Writer:
             "missing": len(missing),
             "wrong": len(wrong),
             "examples": missing[:5] + wrong[:5],
+            "faults": self.faults[:10],
         }
 
     def _page(self, connection: Connection, start: int, end: int) -> dict[bytes, bytes]:
@@ -179,6 +187,8 @@ def serve(writer: Writer, port: int) -> None:
             try:
                 if url.path == "/progress":
                     body, status = writer.progress(restart="restart" in query), 200
+                elif url.path == "/wait":
+                    body, status = writer.wait(int(query["more"]), float(query["seconds"])), 200
                 elif url.path == "/verify":
                     count = int(query["count"]) if "count" in query else None
                     body, status = writer.verify(query.get("endpoint", writer.endpoint), count), 200
