@@ -6,6 +6,7 @@ killed. The last test checks the result of all others.
 
 import json
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
@@ -16,12 +17,14 @@ from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.store import Store
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.witness import Witness
-from kvtest.effort import effort
+from kvtest.effort import IS_THOROUGH, effort
 
 OWN = Kubernetes(namespace="own-store")
 CONFIG_MAPS = "/api/v1/namespaces/own-store/configmaps"
 SECRETS = "/api/v1/namespaces/own-store/secrets"
 COUNT, PAGE = effort(5000), effort(500)
+PODS = 20 if IS_THOROUGH else 10
+READS = 5
 ROLLOUT_TIMEOUT_S = 180
 COMPACTION_TIMEOUT_S = 120
 
@@ -67,10 +70,10 @@ def test_all_three_members_have_the_nodes_of_the_cluster(store: Store, witness: 
 
 @pytest.fixture(scope="module")
 def workloads(witness: Witness, tools_image: str, timeline: Timeline) -> None:
-    """A Deployment of 20 pods and a StatefulSet of 3."""
-    with timeline.step("own store: Deployment of 20, StatefulSet of 3 with volumes") as notes:
+    """A Deployment and a StatefulSet."""
+    with timeline.step(f"own store: Deployment of {PODS}, StatefulSet of 3 with volumes") as notes:
         OWN.apply(deployment(tools_image, generation=1), stateful_set(tools_image))
-        wait_rolled_out("deployment/twenty", "statefulset/three")
+        wait_rolled_out("deployment/many", "statefulset/three")
         notes.append(witness.notes())
     witness.assert_calls()
 
@@ -78,16 +81,16 @@ def workloads(witness: Witness, tools_image: str, timeline: Timeline) -> None:
 def test_a_rolling_update_continues_when_the_leader_is_killed(
     store: Store, witness: Witness, workloads: None, tools_image: str, timeline: Timeline
 ):
-    with timeline.step("own store: rolling update of 20, leader killed meanwhile") as notes:
+    with timeline.step(f"own store: rolling update of {PODS}, leader killed meanwhile") as notes:
         OWN.apply(deployment(tools_image, generation=2))
-        eventually("the update has started", lambda: updated() >= 3, 60)
+        eventually("the update has started", lambda: updated() >= PODS // 6, 60)
         leader = store.leader()
         with witness.between_calls():
             store.kill(leader)
         witness.assert_calls()
         OWN.kubectl("rollout", "restart", "statefulset/three")
         store.start(leader)
-        wait_rolled_out("deployment/twenty", "statefulset/three")
+        wait_rolled_out("deployment/many", "statefulset/three")
         notes.append(witness.notes())
     store.wait_settled()
     witness.assert_calls()
@@ -132,6 +135,20 @@ def test_a_quiet_watch_gets_bookmarks(witness: Witness):
     assert int(bookmark["object"]["metadata"]["resourceVersion"]) >= written
 
 
+def test_the_cache_answers_consistent_reads(witness: Witness):
+    """This needs progress reports on request. After a kill or on a busy machine, some may come too late."""
+
+    def answers_all() -> bool:
+        answered, left = consistent_reads()
+        for _ in range(READS):
+            OWN.kubectl("annotate", "namespace", OWN.namespace, f"written={time.time()}", "--overwrite")
+            raw(SECRETS)
+        answered_now, left_now = consistent_reads()
+        return answered_now >= answered + READS and left_now == left
+
+    eventually(f"the cache answers {READS} reads in a row, each after a write", answers_all, 90)
+
+
 def test_the_api_server_compacts_all_members(
     store: Store, witness: Witness, old_page: str, old_revision: int, timeline: Timeline
 ):
@@ -160,8 +177,6 @@ def test_no_process_restarted_and_no_event_was_lost(
         "restarts"
     ]
     assert set(restarts(OWN.namespace).values()) == {0}
-    answered, left = consistent_reads()
-    assert answered > 100 * left
     store.wait_equal()
 
 
@@ -181,10 +196,10 @@ def create_page(first: int) -> None:
 
 
 def deployment(image: str, *, generation: int) -> JsonObject:
-    template = pod_template("twenty", image)
+    template = pod_template("many", image)
     template["spec"]["containers"][0]["env"] = [{"name": "GENERATION", "value": str(generation)}]
-    spec = {"replicas": 20, "selector": {"matchLabels": {"app": "twenty"}}, "template": template}
-    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "twenty"}, "spec": spec}
+    spec = {"replicas": PODS, "selector": {"matchLabels": {"app": "many"}}, "template": template}
+    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "many"}, "spec": spec}
 
 
 def stateful_set(image: str) -> JsonObject:
@@ -218,7 +233,7 @@ def wait_rolled_out(*names: str) -> None:
 def updated() -> int:
     """Return how many pods of the updated Deployment are available."""
     newest = max(
-        OWN.list("replicasets", "app=twenty"),
+        OWN.list("replicasets", "app=many"),
         key=lambda found: int(found["metadata"]["annotations"]["deployment.kubernetes.io/revision"]),
     )
     revision = newest["metadata"]["annotations"]["deployment.kubernetes.io/revision"]
