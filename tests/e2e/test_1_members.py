@@ -163,7 +163,7 @@ def test_a_longer_peer_url_replaces_neither_pod_nor_member(demo: Cluster, checke
     demo.wait_settled(3, 30)
 
 
-@pytest.mark.parametrize("replicas", [1, 0])
+@pytest.mark.parametrize("replicas", [pytest.param(1, marks=pytest.mark.nightly), 0])
 def test_a_stateful_set_that_was_scaled_by_hand_is_restored(
     demo: Cluster, writer: Writer, checked: None, timeline: Timeline, replicas: int
 ):

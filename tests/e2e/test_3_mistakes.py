@@ -55,6 +55,7 @@ def test_a_pod_gets_its_label_back(cluster: Cluster, workload: Kubernetes):
     eventually("the StatefulSet has the same pods", lambda: cluster.pod_uids() == before, 60)
 
 
+@pytest.mark.nightly  # test_1_members.py restarts all pods, and tests/kvoperator/mistakes has this command
 def test_kubectl_rollout_restart_replaces_all_pods(cluster: Cluster, workload: Kubernetes):
     before = cluster.pod_uids()
     workload.kubectl("rollout", "restart", "statefulset/demo")
@@ -148,6 +149,7 @@ def test_a_quota_that_refuses_a_claim_is_named(cluster: Cluster, workload: Kuber
 def test_the_operator_asks_for_a_password_and_uses_it(cluster: Cluster, workload: Kubernetes):
     cluster.etcdctl("user", "add", "root:secret")
     cluster.etcdctl("auth", "enable")
+    workload.kubectl("annotate", "kvcluster/demo", "look=now", "--overwrite")  # the next pass may be 15 s off
     wait_for_message(cluster, "Available", "spec.auth.secretName")
     login = ("--from-literal=username=root", "--from-literal=password=secret")
     workload.kubectl("create", "secret", "generic", "root", *login)

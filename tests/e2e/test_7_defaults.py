@@ -26,7 +26,7 @@ def shop(workload: Kubernetes, tools: None, faults: object) -> Iterator[Cluster]
     yield Cluster(kubernetes=workload, name="shop")
     kinds = "kvcluster,limitrange,configmap,serviceaccount,storageclass"
     workload.kubectl("delete", kinds, "shop", "--ignore-not-found", timeout_s=TIMEOUT_S)
-    workload.kubectl("delete", "pvc", "--selector=kvcluster.dev/cluster=shop", timeout_s=TIMEOUT_S)
+    workload.kubectl("delete", "pvc", "--selector=kvcluster.dev/cluster=shop", "--wait=false")
 
 
 def test_a_new_cluster_fits_in_is_reached_and_follows_its_volume(shop: Cluster, workload: Kubernetes):

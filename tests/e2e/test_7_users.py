@@ -122,6 +122,7 @@ def test_a_drifted_password_is_reset_and_shown(workload: Kubernetes):
         "kubectl shows it", lambda: "PasswordDriftCorrected" in workload.kubectl("get", "kvu", "shop"), 60
     )
     workload.execute("shop", *as_root, "root")
+    workload.kubectl("annotate", "kvcluster/store", "look=now")  # the next pass may be 15 s off
     eventually(
         "root has its password again", lambda: "PasswordReset" in workload.kubectl("get", "events"), 120
     )

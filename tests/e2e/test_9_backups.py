@@ -74,8 +74,10 @@ def doomed(release: Release, workload: Kubernetes, bucket: JsonObject, replicas:
     yield other
     other.kubectl("delete", "namespace", other.namespace, "--ignore-not-found", "--wait=false")
     workload.kubectl("delete", f"kvcluster/{NAME}", "pod/kept-writer", "--ignore-not-found")
-    workload.kubectl("delete", "pvc", "-l", f"kvcluster.dev/cluster={NAME}")
+    claims = ("delete", "pvc", "-l", f"kvcluster.dev/cluster={NAME}", "--ignore-not-found")
+    workload.kubectl(*claims, "--wait=false")
     release.install(f"watchNamespaces={{{workload.namespace}}}")
+    workload.kubectl(*claims)
 
 
 @pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.nightly)])
