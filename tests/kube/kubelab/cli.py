@@ -8,7 +8,7 @@
                              boot it and wait until every node is Ready; CMD stands in
                              for etcd and is started with etcd's flags; D is how often the
                              API server compacts it
-    kube image DIR TAG [--target T]
+    kube image DIR TAG [--target T] [--no-load]
                              build DIR/Dockerfile and load it into every node as TAG
     kube build-flags         print the flags with which buildah uses the lab's base images
     kube exec CMD...         run CMD in the control plane's network namespace, KUBECONFIG set
@@ -111,13 +111,15 @@ def _start_node(name: str) -> None:
 
 
 def _build_image(arguments: argparse.Namespace) -> None:
-    images.build_image(
+    archive = images.build_image(
         arguments.directory,
         arguments.tag,
         file=arguments.file,
         target=arguments.target,
         arguments=arguments.build_arg,
     )
+    if not arguments.no_load:
+        images.load_everywhere(arguments.tag, archive)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -148,6 +150,7 @@ def _parser() -> argparse.ArgumentParser:
     command.add_argument("--file", type=Path)
     command.add_argument("--target")
     command.add_argument("--build-arg", action="append", default=[])
+    command.add_argument("--no-load", action="store_true", help="only build it")
     command.set_defaults(run=_build_image)
 
     commands.add_parser("build-flags").set_defaults(run=lambda _: print(shlex.join(images.build_flags())))

@@ -1,5 +1,6 @@
 """Container images: built with buildah, stored as archives, and loaded into every node's containerd."""
 
+import fcntl
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -28,10 +29,10 @@ def make_own_images() -> None:
     context.mkdir(exist_ok=True)
     shutil.copy(BUSYBOX, context / "busybox")
     for tag, last_line in OWN_IMAGES.items():
-        if not (layout.IMAGES / f"{tag.partition('/')[2].replace(':', '-')}.tar").exists():
+        if not _own_archive(tag).exists():
             (context / "Dockerfile").write_text(f"FROM scratch\nCOPY busybox /bin/busybox\n{last_line}\n")
             _build(context, tag)
-            _archive(tag, layout.IMAGES / f"{tag.partition('/')[2].replace(':', '-')}.tar")
+            _archive(tag, _own_archive(tag))
     for image in layout.BASE_IMAGES:
         if not succeeds("buildah", "inspect", "--type", "image", image.tag):
             say(f"committing {image.tag}")
@@ -44,21 +45,29 @@ def make_own_images() -> None:
 
 def build_image(
     context: Path, tag: str, *, file: Path | None = None, target: str | None = None, arguments: list[str]
-) -> None:
-    """Build an image and load it into every node of the running lab.
+) -> Path:
+    """Build an image and return its archive. If another build is under way, wait for it and use its layers.
 
     The build arguments ``BASE_IMAGE`` and ``BUILD_IMAGE`` name the base images. Layers are cached, so the
     dependencies aren't installed again when only the project's sources change.
     """
-    options = ["--layers", "-f", str(file or context / "Dockerfile"), *_own_base_images()]
+    options = ["--layers", "-f", str(file or context / "Dockerfile")]
     options += [option for argument in arguments for option in ("--build-arg", argument)]
     if target is not None:
         options += ["--target", target]
-    _build(context, tag, *options)
     archive = layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
-    _archive(tag, archive)
+    layout.IMAGES.mkdir(parents=True, exist_ok=True)
+    with (layout.ROOT / "images.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        _build(context, tag, *options, *_own_base_images())
+        _archive(tag, archive)
+    return archive
+
+
+def load_everywhere(tag: str, archive: Path) -> None:
+    """Load an image into every node of the running lab. A node keeps it when it is stopped."""
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: load(node, archive), layout.node_names()))
+        list(pool.map(lambda node: _load(node, archive), layout.node_names()))
     say(f"loaded {tag}, {archive.stat().st_size / 1e6:.0f} MB")
 
 
@@ -73,7 +82,16 @@ def _own_base_images() -> list[str]:
     return [*arguments, *_registry_access()]
 
 
-def load(node: str, archive: Path) -> None:
+def load_own_images(node: str) -> None:
+    for tag in OWN_IMAGES:
+        _load(node, _own_archive(tag))
+
+
+def _own_archive(tag: str) -> Path:
+    return layout.IMAGES / f"{tag.partition('/')[2].replace(':', '-')}.tar"
+
+
+def _load(node: str, archive: Path) -> None:
     socket = layout.NODES / node / "run" / "containerd.sock"
     run("ctr", "-a", socket, "-n", "k8s.io", "images", "import", "--all-platforms", archive)
 

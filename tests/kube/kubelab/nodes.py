@@ -39,8 +39,7 @@ def start_node(name: str) -> None:
     start(f"{name}-containerd", "containerd", "--config", home / "containerd.toml", netns=name)
     socket = home / "run" / "containerd.sock"
     wait(f"{name}'s containerd", lambda: succeeds("ctr", "-a", socket, "version"))
-    for archive in sorted(layout.IMAGES.glob("*.tar")):
-        images.load(name, archive)
+    images.load_own_images(name)
     start(
         f"{name}-kubelet",
         *(layout.BIN / "kubelet", "--kubeconfig", layout.STATE / f"{name}.kubeconfig"),
