@@ -12,6 +12,8 @@ FROM ${BUILD_IMAGE} AS node-build
 RUN python3 -m venv --without-pip /opt/kvcluster
 COPY node/requirements.txt /build/node.txt
 RUN python3 -m pip --python /opt/kvcluster/bin/python install --only-binary=:all: --require-hashes -r /build/node.txt
+# With 0, the C compiler needs half the time, and members are slower. That is for tests.
+ARG MYPYC_OPT_LEVEL=2
 COPY . /build/
 RUN python3 -m pip wheel --no-deps --wheel-dir /wheels /build \
  && python3 -m pip --python /opt/kvcluster/bin/python install --no-deps /wheels/*.whl \

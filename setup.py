@@ -56,12 +56,13 @@ def extensions() -> list:
     found = mypycify(
         [
             "--config-file=",
+            "--cache-dir=build/mypyc-cache",  # `make lint` may be writing to the usual one
             "--explicit-package-bases",
             "--ignore-missing-imports",
             "--follow-imports=silent",
             *(str(NODE / "kvnode" / f"{module}.py") for module in MODULES),
         ],
-        opt_level="2",
+        opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),
         debug_level="0",
         multi_file=True,
         group_name="kvnode",
