@@ -69,8 +69,9 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
+            failureThreshold: 8
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
