@@ -74,6 +74,7 @@ class Applying:
         self._is_stopped = False
         #: Set while entries are being applied that take several steps.
         self._work: Work | None = None
+        self._work_ended = asyncio.Event()
         #: Entries to apply at the start of the next turn.
         self._postponed: Apply | None = None
         self._unchecked_bytes = 0
@@ -94,6 +95,11 @@ class Applying:
     def is_busy(self) -> bool:
         """Whether entries are being applied that take several turns."""
         return self._work is not None
+
+    async def idle(self) -> None:
+        """Wait until ``is_busy`` is false.  That lasts until the caller next waits."""
+        while self.is_busy:
+            await self._work_ended.wait()
 
     def postpone(self, effect: Apply) -> None:
         """Apply entries at the next ``apply_postponed``."""
@@ -134,6 +140,8 @@ class Applying:
             self._failure.report_unexpected(result)
             return
         self._work = None
+        self._work_ended.set()
+        self._work_ended.clear()
         self._failure.guard(self._check_room)
         self._failure.guard(partial(self._finished, effect, begun_s, True))
 

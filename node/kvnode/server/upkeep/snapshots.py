@@ -45,8 +45,6 @@ PEER_CHUNK_BYTES = 1 << 20
 CLIENT_CHUNK_BYTES = 512 << 10
 #: Refuse backups while this many snapshots are open.  Each holds about 3 MB, even if its client doesn't read.
 MAX_OPEN = 32
-#: How often to check whether a long command is done.  A received state can't replace the current one before.
-APPLY_CHECK_S = 0.01
 #: How long a stopping member waits for snapshots that are still being read.
 CLOSE_S = 0.5
 
@@ -330,8 +328,7 @@ class Snapshots:
                 )
             )
             self._stats.state_save_s.observe(self._loop.time() - staging_s)
-            while self._consensus.applying.is_busy:
-                await asyncio.sleep(APPLY_CHECK_S)
+            await self._consensus.applying.idle()  # a long command must end on the current state
         except BaseException:
             self._discard(engine, generation)
             raise
