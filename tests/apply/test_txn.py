@@ -3,6 +3,7 @@
 import pytest
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.txn import check_comparisons, execute_branch
+from kvnode.apply.writes import KeyWriter
 from kvnode.base.steps import finish
 from kvnode.mvcc.errors import CompactedError
 from kvnode.pb import rpc_pb2 as rpc
@@ -89,7 +90,7 @@ def test_ranges_that_exceed_the_size_of_a_response_are_not_read(machine):
     store, response = machine.applier.store, rpc.TxnResponse()
     branch = finish(choose_branch(store, rpc.TxnRequest(success=[get(b"a"), get(b"b")])))
     reader = RangeReader(store, room_bytes=1)
-    finish(execute_branch(store, branch, reader, None, response))
+    finish(execute_branch(store, branch, reader, KeyWriter(store, machine.applier.lessor), response))
     assert reader.room_bytes < 0
     assert [len(each.response_range.kvs) for each in response.responses] == [1, 0]
 

@@ -487,7 +487,11 @@ class Applier:
         return Written(revision, len(update.keys)) if wants_answer else None
 
     def _put_in_txn(self, puts: list[PutRequest], wants_answer: bool) -> ApplyResult | None:
-        """Run a transaction that only puts keys; ``_txn_steps`` would take up to three times as long."""
+        """Run a transaction that only puts keys, for example with a lease.
+
+        Uncompiled, the command takes a quarter longer through ``_txn_steps``, and still 12 to 21 % longer if
+        that has no generators.
+        """
         writer = self._writer
         for put in puts:
             refusal = writer.refusal_in_txn(put)

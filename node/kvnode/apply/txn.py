@@ -15,11 +15,7 @@ from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse
 from kvnode.read.ranges import stop_of
-from kvnode.read.txn import (
-    Branch,
-    Op,
-    RangeReader,
-)
+from kvnode.read.txn import Branch, Op, RangeReader
 
 __all__ = ["check_comparisons", "execute_branch", "write_branch"]
 
@@ -48,7 +44,7 @@ def check_comparisons(store: Store, request: TxnRequest) -> None:
 
 
 def execute_branch(
-    store: Store, branch: Branch, reader: RangeReader, writer: KeyWriter | None, response: TxnResponse
+    store: Store, branch: Branch, reader: RangeReader, writer: KeyWriter, response: TxnResponse
 ) -> Steps[None]:
     """Run a checked branch in the open transaction and fill in ``response``, except for its own header.
 
@@ -56,7 +52,7 @@ def execute_branch(
         store: where to read.
         branch: from ``choose_branch``, checked.
         reader: reads the ranges.
-        writer: None if the branch has no writes.
+        writer: runs the puts and deletions.
         response: an empty message.
     """
     response.succeeded = branch.succeeded
@@ -74,8 +70,6 @@ def execute_branch(
             # Present but empty: only the outer transaction has a full header.
             answer.response_txn.header.SetInParent()
             yield from execute_branch(store, op, reader, writer, answer.response_txn)
-        elif writer is None:
-            raise RuntimeError("a write in a read-only transaction")
         elif isinstance(op, PutRequest):
             writer.put(op, answer.response_put)
         else:

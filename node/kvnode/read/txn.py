@@ -104,22 +104,20 @@ def holds(store: Store, compare: Compare, revision: int = 0) -> bool:
     return _holds(store, compare, key, packed)
 
 
-def check_branch(
-    store: Store, branch: Branch, put_refusal: Callable[[PutRequest], KvError | None] | None
-) -> None:
+def check_branch(store: Store, branch: Branch, put_refusal: Callable[[PutRequest], KvError | None]) -> None:
     """Raise the first error that running ``branch`` would cause.
 
     Args:
         store: the state before the transaction.
         branch: from ``choose_branch``.
-        put_refusal: returns why a put must be refused, or None; not needed if there are no puts.
+        put_refusal: returns why a put must be refused, or None.
 
     Raises:
         KvError: nothing was changed.
     """
     for op in branch.ops:
         if type(op) is PutRequest:
-            refusal = None if put_refusal is None else put_refusal(op)
+            refusal = put_refusal(op)
             if refusal is not None:
                 raise refusal
         elif type(op) is RangeRequest:
