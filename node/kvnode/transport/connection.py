@@ -62,6 +62,9 @@ class PeerConnection:
         self.is_blocked = False
         #: The feature level that the accepting side has named in its WELCOME.  Version 0.1.0 names none.
         self.feature_level = 0
+        #: Without the overhead of TLS, so that both sides count the same.
+        self.sent_bytes = 0
+        self.received_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport  # type: ignore[assignment]  # uvloop's are not subclasses
@@ -102,6 +105,7 @@ class PeerConnection:
         return certificate
 
     def data_received(self, data: bytes) -> None:
+        self.received_bytes += len(data)
         try:
             for kind, body in self._reader.feed(data):
                 self._on_frame(self, kind, body)
@@ -130,6 +134,7 @@ class PeerConnection:
     def write(self, data: bytes) -> None:
         """Send encoded frames; does nothing on a closed connection."""
         if not self.is_closed:
+            self.sent_bytes += len(data)
             self.transport.write(data)
 
     async def drained(self) -> None:

@@ -4,8 +4,8 @@ The main connection can carry everything.  On a slow or lossy network, entries q
 heartbeats that waited behind them would cause needless elections.  So small messages take a second one, the
 control connection.  They may overtake entries, which Raft allows.
 
-The control connection is open only while pings get through the main one.  Otherwise a leader whose entries
-never arrive could stay leader by its heartbeats alone.
+Messages take the control connection only while pings get through the main one.  Otherwise a leader whose
+entries never arrive could stay leader by its heartbeats alone.  Either connection is replaced if it hangs.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from kvnode.net.tls_log import log_dial_failure
 from kvnode.server.jobs import supervised
 from kvnode.server.stats import PeerStats
 from kvnode.status import KvError, StatusCode
+from kvnode.transport import hangs
 from kvnode.transport.connection import PeerConnection, dial
 from kvnode.transport.frames import FRAME_HEAD_BYTES, PING, RESPONSE_HEAD, FrameType, frame, request_frame
 from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReason
@@ -38,6 +39,8 @@ PING_INTERVAL_S = 5.0
 #: The first ping on a connection leaves before any entries, so its answer doesn't show that they get through.
 #: The second follows after this time, in which a leader has sent what the peer lacks.
 SECOND_PING_S = 1.0
+#: A control connection is replaced if a ping on it isn't answered in this time.  It has no queue.
+CONTROL_TIMEOUT_S = 2.0
 #: The feature level from which a peer accepts a control connection.
 CONTROL_LEVEL = 1
 
@@ -139,6 +142,10 @@ class PeerLink:
         self._connection: PeerConnection | None = None
         self._control: PeerConnection | None = None
         self._control_task: asyncio.Task[None] | None = None
+        #: Whether the main connection's last ping, other than its first, was answered.
+        self._passes_pings = False
+        #: Whether a ping was answered on the last control connection.
+        self._has_compared = False
         self._lost = asyncio.Event()
         #: Set to connect now instead of after the pause, because the peer has just connected to this member.
         self.connect_now = asyncio.Event()
@@ -166,7 +173,7 @@ class PeerLink:
 
     def send_control(self, frames: bytes) -> bool:
         """Like ``send``, but the frames don't wait behind others if there is a control connection."""
-        return self._write(self._control, frames) or self._write(self._connection, frames)
+        return (self._passes_pings and self._write(self._control, frames)) or self.send(frames)
 
     def _write(self, connection: PeerConnection | None, frames: bytes) -> bool:
         if connection is None or connection.is_blocked or connection.is_closed:
@@ -262,48 +269,77 @@ class PeerLink:
             pause_s = min(2 * pause_s, RECONNECT_MAX_S)
 
     async def _ping_until_lost(self, connection: PeerConnection) -> None:
-        """Measure the round trip regularly, and keep a control connection while the pings are answered."""
+        """Measure the round trip regularly, and keep a control connection."""
         is_first = True
         while not self._lost.is_set():
             begun_s = time.perf_counter()
             try:
                 await self._call(connection, PING, b"", PING_INTERVAL_S)
             except KvError:
-                self._close_control()
+                self._passes_pings = False
             else:
                 self._stats.round_trip_s.observe(time.perf_counter() - begun_s)
-                if not is_first and connection.feature_level >= CONTROL_LEVEL:
-                    self._open_control()
+                self._passes_pings = not is_first
+            if not is_first and not connection.is_closed and connection.feature_level >= CONTROL_LEVEL:
+                self._open_control(connection)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SECOND_PING_S if is_first else PING_INTERVAL_S):
                     await self._lost.wait()
             is_first = False
 
-    def _open_control(self) -> None:
+    def _open_control(self, main: PeerConnection) -> None:
         if self._control_task is None or self._control_task.done():
-            self._control_task = asyncio.get_running_loop().create_task(self._keep_control())
+            self._control_task = asyncio.get_running_loop().create_task(self._keep_control(main))
 
     def _close_control(self) -> None:
         if self._control_task is not None:
             self._control_task.cancel()
 
-    async def _keep_control(self) -> None:
-        """Use a new control connection until it fails.  Only the main connection reports errors."""
+    async def _keep_control(self, main: PeerConnection) -> None:
+        """Replace control connections that fail.  If one never works, the next ping starts this again."""
         hello = dataclasses.replace(self._hello(self.member_id), purpose=Purpose.CONTROL)
-        try:
-            self._control = await connect_to_peer(
-                self.url, hello, self._context(), self._frame, lambda _: None, local_host=self._local_host
-            )
-            # Between followers it is idle, and a firewall may drop it silently before an election needs it.
-            while True:
-                await asyncio.sleep(PING_INTERVAL_S)
-                await self._call(self._control, PING, b"", PING_INTERVAL_S)
-        except (RefusedError, KvError, OSError) as error:
-            log.debug("no control connection to peer %x: %r", self.member_id, error)
-        finally:
-            if self._control is not None:
-                self._control.close()
-            self._control = None
+        self._has_compared = True
+        while self._has_compared and not main.is_closed:
+            self._has_compared = False
+            try:
+                self._control = await connect_to_peer(
+                    self.url, hello, self._context(), self._frame, lambda _: None, local_host=self._local_host
+                )
+                await self._wait_for_hang(main)
+                log.warning("the connection to peer %x at %s hangs; replacing it", self.member_id, self.url)
+                main.abort()
+            except (RefusedError, KvError, OSError) as error:
+                log.debug("no control connection to peer %x: %r", self.member_id, error)
+            finally:
+                if self._control is not None:
+                    self._control.abort()
+                self._control = None
+
+    async def _wait_for_hang(self, main: PeerConnection) -> None:
+        """Return once the main connection hangs.
+
+        Raises:
+            KvError: The control connection has failed, or the peer is frozen.
+        """
+        control = self._control
+        assert control is not None
+        out, back = hangs.Direction(), hangs.Direction()
+        compared_bytes = 0
+        while not (out.hangs or back.hangs):
+            await asyncio.sleep(hangs.CHECK_S)
+            is_waiting = out.is_waiting or back.is_waiting
+            # Between followers both are idle, apart from the main connection's pings.  Those cause a
+            # comparison too, which notices if a firewall has dropped the control connection silently.
+            if main.sent_bytes + control.sent_bytes == compared_bytes and not is_waiting:
+                continue
+            answer = await self._call(control, PING, b"", CONTROL_TIMEOUT_S)
+            if len(answer) != hangs.COUNTS.size:
+                raise PeerUnreachableError
+            self._has_compared = True
+            received_bytes, sent_bytes = hangs.COUNTS.unpack(answer)
+            out.update(main.sent_bytes, received_bytes)
+            back.update(sent_bytes, main.received_bytes)
+            compared_bytes = main.sent_bytes + control.sent_bytes
 
     def _connection_lost(self, _: PeerConnection) -> None:
         self._lost.set()

@@ -6,6 +6,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable, Coroutine, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -25,6 +26,7 @@ from kvnode.transport.codec import MessageError, decode_message
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.frames import FRAME_HEAD_BYTES, PING, REQUEST_HEAD, RESPONSE_HEAD, FrameType, frame
 from kvnode.transport.handshake import Hello, HelloError, Purpose, RefusedError, RefusedReason
+from kvnode.transport.hangs import COUNTS
 from kvnode.transport.names import certificate_names_address
 from kvnode.transport.twins import Twins
 
@@ -396,10 +398,21 @@ class PeerListener:
         name = body[REQUEST_HEAD.size : REQUEST_HEAD.size + name_length].decode(errors="replace")
         payload = body[REQUEST_HEAD.size + name_length :]
         if name == PING:
-            signature = b"" if self._twins is None else self._twins.signature
-            self._respond(connection, inbound, call_id, StatusCode.OK, signature)
+            assert inbound.hello is not None
+            self._respond(connection, inbound, call_id, StatusCode.OK, self._ping_answer(inbound.hello))
             return
         self._spawn(inbound, self._answer(connection, inbound, call_id, name, payload))
+
+    def _ping_answer(self, hello: Hello) -> bytes:
+        if hello.purpose is not Purpose.CONTROL:
+            return b"" if self._twins is None else self._twins.signature
+        main = replace(hello, purpose=Purpose.RAFT)
+        counts = (0, 0)
+        # Take the last one: the caller may have given up earlier ones that are still open on this side.
+        for connection, inbound in self._inbound.items():
+            if inbound.hello == main:
+                counts = (connection.received_bytes, connection.sent_bytes)
+        return COUNTS.pack(*counts)
 
     def _spawn(self, inbound: _Inbound, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)

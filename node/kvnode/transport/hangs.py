@@ -1,0 +1,42 @@
+"""Tells a hanging main connection from a slow one.  Pure: the caller passes in both sides' counts of bytes.
+
+A proxy or a firewall may stop passing on one connection, while others work.  If it still acknowledges the
+packets, TCP never notices.  Pings can't tell either, because on a slow network they wait behind entries.
+"""
+
+import struct
+from typing import Final
+
+__all__ = ["CHECK_S", "COUNTS", "HANG_COUNT", "Direction"]
+
+#: The answer to a ping on the control connection: the bytes received and sent on the main connection.
+COUNTS: Final = struct.Struct(">QQ")
+
+#: The pause between two comparisons while a connection is in use.
+CHECK_S = 0.5
+#: A connection hangs if no byte has arrived during this many pauses.  With 10 % packet loss, that takes four
+#: losses of the same packet in a row, or more.
+HANG_COUNT = 4
+
+
+class Direction:
+    """One direction of a connection."""
+
+    def __init__(self) -> None:
+        self._sent_bytes = self._received_bytes = 0
+        self._stuck_count = 0
+
+    def update(self, sent_bytes: int, received_bytes: int) -> None:
+        """Compare how many bytes one side has sent and the other one has received."""
+        is_stuck = self._received_bytes == received_bytes < self._sent_bytes
+        self._stuck_count = self._stuck_count + 1 if is_stuck else 0
+        self._sent_bytes, self._received_bytes = sent_bytes, received_bytes
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether bytes were under way at the last comparison."""
+        return self._received_bytes < self._sent_bytes
+
+    @property
+    def hangs(self) -> bool:
+        return self._stuck_count >= HANG_COUNT

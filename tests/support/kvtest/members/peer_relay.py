@@ -1,0 +1,99 @@
+"""A TCP relay in front of a peer port, like a sidecar proxy. It can delay connections, or let them hang.
+
+A hanging connection still takes all bytes, so neither kernel notices anything.
+"""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from kvnode.transport.frames import FRAME_HEAD_BYTES
+from kvnode.transport.handshake import Hello, Purpose
+
+__all__ = ["PeerRelay"]
+
+
+@dataclass(eq=False)
+class _Flow:
+    """One direction of a connection."""
+
+    hello: Hello
+    is_answer: bool
+    hangs: bool = False
+
+
+class PeerRelay:
+    """Passes the connections to ``url`` on to ``target_url``, which must not use TLS."""
+
+    def __init__(self, url: str, target_url: str) -> None:
+        self.url = url
+        self._target = urlsplit(target_url)
+        #: In each direction.
+        self.delay_s = 0.0
+        self._flows: set[_Flow] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def __aenter__(self) -> "PeerRelay":
+        own = urlsplit(self.url)
+        self._server = await asyncio.start_server(self._accepted, own.hostname, own.port)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._server.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def callers(self, purpose: Purpose) -> set[int]:
+        """The members that have a working connection with this purpose."""
+        return {f.hello.from_id for f in self._flows if f.hello.purpose is purpose and not f.hangs}
+
+    def hang(self, from_id: int, *purposes: Purpose, only_answers: bool = False) -> None:
+        """Drop everything on these open connections from now on. New connections work."""
+        for flow in self._flows:
+            if flow.hello.from_id == from_id and flow.hello.purpose in purposes:
+                flow.hangs = flow.is_answer or not only_answers
+
+    def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.create_task(self._relay(reader, writer))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
+            head = await reader.readexactly(FRAME_HEAD_BYTES)
+            body = await reader.readexactly(int.from_bytes(head[:4], "big") - 1)
+            answers, target = await asyncio.open_connection(self._target.hostname, self._target.port)
+            with contextlib.closing(target):
+                target.write(head + body)
+                hello = Hello.decode(body)
+                await asyncio.gather(
+                    self._copy(_Flow(hello, False), reader, target),
+                    self._copy(_Flow(hello, True), answers, writer),
+                )
+
+    async def _copy(self, flow: _Flow, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        loop = asyncio.get_running_loop()
+        waiting: list[bytes] = []
+
+        def pass_on() -> None:
+            data = waiting.pop(0)  # timers of the same moment may run in any order
+            if not data:
+                writer.close()
+            elif not writer.is_closing():
+                writer.write(data)
+
+        self._flows.add(flow)
+        try:
+            data = b"?"
+            while data:
+                try:
+                    data = await reader.read(2**16)
+                except OSError:
+                    data = b""
+                if not flow.hangs:
+                    waiting.append(data)
+                    loop.call_later(self.delay_s, pass_on)
+        finally:
+            self._flows.discard(flow)
