@@ -102,6 +102,30 @@ async def test_readers_that_never_start_block_no_other_change(voter: Client, rea
     assert len((await reader.cluster.list_members()).members) == 2
 
 
+async def test_a_peer_url_is_taken_in_every_spelling(reader: Client) -> None:
+    port = free_port()
+    taken = [f"http://localhost:{port}", f"http://127.0.0.1:{port}", f"http://[::1]:{port}"]
+    first = (await reader.cluster.add_reader(taken)).member.ID
+    second = (await reader.cluster.add_reader([unused_url()])).member.ID
+    for url in (
+        f"http://localhost:{port}/",
+        f" HTTP://LocalHost.:0{port}",
+        f"http://127.1:{port}",
+        f"http://[::ffff:7f00:1]:{port}",
+        f"http://[0:0::0001]:{port}",
+    ):
+        with pytest.raises(KvClientError, match="Peer URLs already exists"):
+            await reader.cluster.add_reader([url])
+        with pytest.raises(KvClientError, match="Peer URLs already exists"):
+            await reader.cluster.add_member([url])
+        with pytest.raises(KvClientError, match="Peer URLs already exists"):
+            await reader.cluster.update_member(second, [url])
+    members = (await reader.cluster.update_member(first, [f" {taken[0]}/"])).members
+    assert [(m.peerURLs, m.isReader) for m in members if first == m.ID] == [([f"{taken[0]}/"], True)]
+    for member_id in (first, second):
+        await reader.cluster.remove_member(member_id)
+
+
 async def test_a_frozen_reader_delays_no_write(pair: ClusterProcesses, voter: Client, reader: Client) -> None:
     pair[1].pause()
     try:

@@ -152,3 +152,14 @@ def test_another_token_makes_another_cluster():
     other = founding_member_ids(URLS, "other")
     assert not set(other.values()) & set(IDS.values())
     assert cluster_id(other.values(), "other") != CLUSTER
+
+
+async def test_a_joining_member_finds_its_url_in_another_spelling():
+    listed = answer(members=[{"id": 7, "name": "", "peer_urls": ["HTTP://127.0.0.1:1/"]}])
+    beginning = await begin(config(InitialClusterState.EXISTING), asking({URLS["m2"][0]: listed}))
+    assert beginning.member_id == 7
+
+
+async def test_founders_cannot_share_a_url_in_two_spellings():
+    with pytest.raises(StartError, match="names one peer URL twice"):
+        await begin(config(InitialClusterState.NEW, {**URLS, "m3": ("http://127.0.0.1:2/",)}), asking({}))

@@ -36,6 +36,9 @@ class LateFollower:
     def check_attributes(self, attributes: object) -> MemberNotFoundError | None:
         return None if self.knows_it else MemberNotFoundError()
 
+    def sorted(self) -> list[MemberRecord]:
+        return []
+
     async def confirm_linearizable(self) -> None:
         self.knows_it = True
 

@@ -18,6 +18,7 @@ from typing import Final
 from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
 from kvnode.backup.replay import Replay
+from kvnode.config.urls import normalized
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
@@ -100,7 +101,7 @@ def restore(
     if name not in initial_cluster:
         raise ValueError(f"name {name!r} is not in initial_cluster: {', '.join(sorted(initial_cluster))}")
     urls = [url for urls in initial_cluster.values() for url in urls]
-    if len(set(urls)) != len(urls) or not all(initial_cluster.values()):
+    if len(normalized(urls)) != len(urls) or not all(initial_cluster.values()):
         raise ValueError("initial_cluster: each member needs peer URLs, and none may be there twice")
     if bump_revision < 0:
         raise ValueError(f"bump_revision must be 0 or more, got {bump_revision}")

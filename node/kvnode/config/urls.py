@@ -1,11 +1,15 @@
 """URLs to listen on or to be reached at, read as etcd's flags take them."""
 
+import contextlib
 import re
+import socket
+from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 __all__ = [
     "Url",
+    "normalized",
     "parse_advertised_urls",
     "parse_initial_cluster",
     "parse_listen_urls",
@@ -87,6 +91,28 @@ def parse_url(text: str, *, listen: bool = False) -> Url:
     if listen and not _can_listen_on(host):
         raise ValueError("the host to listen on must be an IP address or localhost")
     return Url(parts.scheme, host, port, text)
+
+
+def normalized(urls: Iterable[str]) -> frozenset[str]:
+    """Return the URLs in one spelling, to compare them.  It doesn't resolve names."""
+    return frozenset(map(_normalized, urls))
+
+
+def _normalized(text: str) -> str:
+    try:
+        url = parse_url(text)
+    except ValueError:
+        return text
+    if url.is_unix:
+        return f"{url.scheme}://{url.host}"
+    host = url.host.removesuffix(".")
+    with contextlib.suppress(OSError):
+        if ":" in host:
+            host = socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, host))
+            host = host.removeprefix("::ffff:") if "." in host else host
+        else:
+            host = socket.inet_ntoa(socket.inet_aton(host))
+    return f"{url.scheme}://{url._replace(host=host).address}"
 
 
 def parse_urls(text: str, *, listen: bool = False) -> tuple[Url, ...]:

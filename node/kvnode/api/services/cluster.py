@@ -93,7 +93,7 @@ class ClusterService:
 
 def _checked_urls(urls: Iterable[str]) -> list[str]:
     """Check URLs and return them sorted, as they are stored."""
-    checked = sorted(urls)
+    checked = sorted(url.strip() for url in urls)
     if not 0 < len(checked) <= MAX_URLS:
         raise BadMemberUrlsError
     for url in checked:

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from kvnode.apply.membership import MemberRecord
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import InitialClusterState
+from kvnode.config.urls import normalized
 from kvnode.server.cluster.ids import cluster_id, founding_member_ids
 from kvnode.server.errors import ExitCode, StartError
 
@@ -71,7 +72,7 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     ids = founding_member_ids(config.initial_cluster, config.initial_cluster_token)
     own = ids[config.name]
     cluster = cluster_id(ids.values(), config.initial_cluster_token)
-    if len(set(ids.values())) != len(ids):
+    if len(set(map(normalized, config.initial_cluster.values()))) != len(ids):
         raise StartError("--initial-cluster names one peer URL twice", exit_code=ExitCode.CONFIG)
     others = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
     answers = await _ask_all(others, ask, FOUND_TIMEOUT_S)
@@ -101,8 +102,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     """
     loop = asyncio.get_running_loop()
     begun_s = loop.time()
-    own_urls = set(config.initial_advertise_peer_urls)
-    others = sorted({url for urls in config.initial_cluster.values() for url in urls} - own_urls)
+    own_urls, others = normalized(config.initial_advertise_peer_urls), _other_urls(config)
     if not others:
         raise StartError(
             f"--initial-cluster-state is existing and the data directory {config.data_dir} is empty, but"
@@ -122,7 +122,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
         # The member that has applied most has the newest member list.
         for answer in sorted(answers, key=lambda a: int(a["applied"]), reverse=True)[:1]:
             for fields in answer["members"]:
-                if own_urls & set(fields["peer_urls"]):
+                if own_urls & normalized(fields["peer_urls"]):
                     member, cluster = int(fields["id"]), int(answer["cluster_id"])
                     if fields["name"] or member in (int(m) for m in answer["started"]):
                         raise _lost(config, member, cluster)
@@ -141,6 +141,12 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
                 exit_code=ExitCode.OTHER,
             )
         await asyncio.sleep(JOIN_RETRY_S)
+
+
+def _other_urls(config: NodeConfig) -> list[str]:
+    own_urls = normalized(config.initial_advertise_peer_urls)
+    every = {url for urls in config.initial_cluster.values() for url in urls}
+    return sorted(url for url in every if own_urls.isdisjoint(normalized([url])))
 
 
 async def _check_own_urls(config: NodeConfig) -> None:
@@ -190,7 +196,7 @@ def check_owner(config: NodeConfig, cluster: int, own: MemberRecord | None, *, i
     """
     if own is None or not own.name or own.name == config.name:
         return
-    if set(own.peer_urls) & set(config.initial_advertise_peer_urls):
+    if normalized(own.peer_urls) & normalized(config.initial_advertise_peer_urls):
         return
     if is_unclaimed:
         log.warning(
@@ -225,8 +231,7 @@ async def find_mismatch(
         ask: Asks one of them.
         is_led: Whether a leader is known.
     """
-    own_urls = set(config.initial_advertise_peer_urls)
-    others = sorted({url for urls in config.initial_cluster.values() for url in urls} - own_urls)
+    others = _other_urls(config)
     count = 0
     while others and count < MISMATCH_ANSWERS:
         await asyncio.sleep(MISMATCH_RETRY_S)

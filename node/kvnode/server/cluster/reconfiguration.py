@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.errors import ApplyError, MemberNotFoundError, ReaderPromotionError
+from kvnode.apply.errors import ApplyError, MemberNotFoundError, PeerUrlExistsError, ReaderPromotionError
 from kvnode.apply.levels import READER_LEVEL
 from kvnode.apply.membership import (
     MemberAttributes,
@@ -23,6 +23,7 @@ from kvnode.apply.membership import (
     encode_member_change,
 )
 from kvnode.config.node import NodeConfig
+from kvnode.config.urls import normalized
 from kvnode.raft.errors import ConfChangeError, ProposalDroppedError
 from kvnode.raft.quorum import majority
 from kvnode.raft.types import NO_MEMBER, ConfChangeKind, MemberId
@@ -144,8 +145,8 @@ class Reconfiguration:
         attributes = MemberAttributes(MemberId(member_id), peer_urls=tuple(peer_urls))
         # It may have been added through another member a moment ago.
         await self._consensus.confirm_linearizable()
-        refused = self._state.applier.membership.check_attributes(attributes)
-        if refused is not None:
+        membership = self._state.applier.membership
+        if refused := membership.check_attributes(attributes) or self._url_clash(member_id, peer_urls):
             raise refused
         await self._consensus.propose_and_wait(
             CommandKind.MEMBER_ATTRIBUTES, encode_member_attributes(attributes)
@@ -224,7 +225,18 @@ class Reconfiguration:
         await self._propose(change)
 
     def _refusal(self, change: MemberChange) -> ApplyError | None:
-        return self._state.applier.membership.check(change, max_learners=self._config.max_learners)
+        refused = self._state.applier.membership.check(change, max_learners=self._config.max_learners)
+        return refused or self._url_clash(change.member_id, change.peer_urls)
+
+    def _url_clash(self, member_id: int, peer_urls: Sequence[str]) -> ApplyError | None:
+        """Refuse a new URL that another member has in another spelling.
+
+        Applying a change compares only the texts, because older members must come to the same result.
+        """
+        members = self._state.applier.membership.sorted()
+        own = normalized(url for each in members if each.id == member_id for url in each.peer_urls)
+        taken = normalized(url for each in members for url in each.peer_urls) - own
+        return PeerUrlExistsError() if taken & normalized(peer_urls) else None
 
     async def _propose(self, change: MemberChange) -> None:
         """Check and propose one change; if an earlier one is not applied yet, wait for that first."""
