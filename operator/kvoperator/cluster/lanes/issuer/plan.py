@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
+from kvoperator.cluster.lanes.single_pod import Apply
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.transport import present_transports
@@ -34,12 +35,6 @@ class _Reason(StrEnum):
     NAME_TAKEN = "NameTaken"
     PENDING = "Pending"
     REFUSED = "Refused"
-
-
-@dataclass(frozen=True, slots=True)
-class Apply:
-    manifest: Manifest
-    version: str | None
 
 
 @dataclass(frozen=True, slots=True)
