@@ -104,6 +104,19 @@ def test_a_view_does_not_see_an_open_batch() -> None:
     assert store.is_latest(View(store).revision)
 
 
+def test_the_records_of_a_compaction_stay_while_a_batch_is_open() -> None:
+    machine = _written(5)
+    store, revision = machine.applier.store, machine.revision
+    machine.compact(revision, finish=False)
+    store.begin(machine.engine.batch())
+    store.put(b"k", b"new", 0)
+    store.compact(store.commit())
+    assert (store.writer_revision, store.writer_compact_revision) == (revision + 1, revision + 1)
+    assert (store.current_revision, store.compact_revision) == (revision, revision)
+    assert store.compact_step(1000)
+    assert not store.operations.compacted
+
+
 def test_a_view_goes_on_in_the_store_that_replaces_its_own() -> None:
     machine = _written(5)
     store = machine.applier.store

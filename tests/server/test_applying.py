@@ -14,7 +14,7 @@ from kvtest.members.local_member import local_config
 from kvtest.members.scheduling import count_time_by
 
 
-async def test_short_steps_share_a_turn() -> None:
+async def test_short_steps_share_a_turn_and_idle_waits_for_the_last() -> None:
     """Each turn waits for all other work of the event loop, and no other entry is applied meanwhile."""
     now_s = 0.0
     turn = 0
@@ -37,11 +37,16 @@ async def test_short_steps_share_a_turn() -> None:
         applier=SimpleNamespace(engine=SimpleNamespace(is_behind=bool)),
     )
     failure = Failure(lambda: None)
-    Applying(
+    applying = Applying(
         local_config(), anything, anything, anything, anything, failure, lambda: None, MemberStats()
-    ).apply(anything)
+    )
+    applying.apply(anything)
+    idle = asyncio.create_task(applying.idle())
     async with asyncio.timeout(60):
         while taken.total() < 100:
+            assert not idle.done()
             turn += 1
             await asyncio.sleep(0)
+        await idle
+    assert not applying.is_busy
     assert list(taken.values()) == [1, *[10] * 9, 9]
