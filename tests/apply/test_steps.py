@@ -53,8 +53,8 @@ LONG = {
 
 @pytest.fixture
 def machine(monkeypatch: pytest.MonkeyPatch) -> StateMachine:
-    monkeypatch.setattr(txn, "STEP_KEYS", 3)
-    monkeypatch.setattr(writes, "STEP_KEYS", 3)
+    monkeypatch.setattr(txn, "ITEMS_PER_STEP", 3)
+    monkeypatch.setattr(writes, "RECORDS_PER_STEP", 3)
     monkeypatch.setattr(writes, "STEP_VALUES", 3)
     monkeypatch.setattr(steps, "ITEMS_PER_STEP", 3)
     machine = StateMachine()

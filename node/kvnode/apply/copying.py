@@ -15,10 +15,10 @@ from google.protobuf.message import DecodeError
 from kvnode.apply.changes import UNKNOWN_TTL_S, Change, Kind, decode_changes, decode_leases, decode_records
 from kvnode.apply.commands import parse
 from kvnode.apply.errors import ApplyError, MalformedCommandError
-from kvnode.apply.writes import STEP_KEYS, KeyWriter
+from kvnode.apply.writes import KeyWriter
 from kvnode.auth.records import Role, User
 from kvnode.auth.store import ENABLED_KEY, REVISION_KEY, AuthStore
-from kvnode.base.steps import Steps
+from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.lease.lessor import MAX_TTL_S, Lessor
 from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, pack
 from kvnode.mvcc.store import Store
@@ -62,7 +62,7 @@ class Copying:
     def _count(self) -> Sequence[None]:
         """Count a key or lease.  Return what to yield from: the end of a step, once in a while."""
         self._work += 1
-        return () if self._work % STEP_KEYS else (None,)
+        return () if self._work % RECORDS_PER_STEP else (None,)
 
     # A snapshot.
 
@@ -96,7 +96,7 @@ class Copying:
         gone: list[bytes] = []
         start: bytes | None = b""
         while start is not None:
-            versions, last = store.index.slice(start, None, STEP_KEYS)
+            versions, last = store.index.slice(start, None, RECORDS_PER_STEP)
             for key, packed in versions:
                 at = bisect_left(range(len(mains)), packed, key=lambda at: pack(mains[at], subs[at]))
                 if at == len(mains) or pack(mains[at], subs[at]) != packed:

@@ -5,10 +5,9 @@ records always agree on a key's lease.
 """
 
 from collections.abc import Sequence
-from typing import Final
 
 from kvnode.apply.errors import KeyNotFoundError
-from kvnode.base.steps import Steps, slices_of
+from kvnode.base.steps import RECORDS_PER_STEP, Steps, slices_of
 from kvnode.lease.errors import LeaseNotFoundError
 from kvnode.lease.lessor import Lessor
 from kvnode.mvcc.records import parse_record
@@ -19,9 +18,6 @@ from kvnode.read.txn import STEP_VALUES
 from kvnode.status import KvError
 
 __all__ = ["KeyWriter"]
-
-#: A step deletes this many keys, which takes up to 2 ms.
-STEP_KEYS: Final = 200
 
 
 class KeyWriter:
@@ -89,7 +85,7 @@ class KeyWriter:
         start, range_end = request.key, request.range_end
         stop = stop_of(range_end)
         deleted = 0
-        step_keys = STEP_VALUES if response is not None and request.prev_kv else STEP_KEYS
+        step_keys = STEP_VALUES if response is not None and request.prev_kv else RECORDS_PER_STEP
         while not range_end or stop is None or start < stop:
             last: bytes | None = None
             if range_end:
@@ -114,7 +110,7 @@ class KeyWriter:
 
     def delete(self, keys: Sequence[bytes]) -> Steps[None]:
         """Delete existing keys, in the given order and in steps."""
-        for step, some in enumerate(slices_of(keys, STEP_KEYS)):
+        for step, some in enumerate(slices_of(keys, RECORDS_PER_STEP)):
             if step:
                 yield None
             for key in some:

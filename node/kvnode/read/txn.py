@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias
 
-from kvnode.base.steps import Steps
+from kvnode.base.steps import ITEMS_PER_STEP, Steps
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import parse_record
 from kvnode.mvcc.revision import MAIN_SHIFT
@@ -29,8 +29,6 @@ __all__ = [
     "holds",
 ]
 
-#: A step compares this many keys of a range.
-STEP_KEYS: Final = 2000
 #: A step that reads values handles this many keys, because each value may have more than 1 MiB.
 STEP_VALUES: Final = 32
 #: A step reads at most this many ranges of several keys.  Each may walk many keys and return none.
@@ -231,7 +229,7 @@ def _all_hold(store: Store, compare: Compare, revision: int) -> Steps[bool]:
     """Compare all keys of a range; an empty range is compared like a missing key."""
     start, stop = compare.key, stop_of(compare.range_end)
     has_key = False
-    step_keys = STEP_VALUES if compare.target == _VALUE else STEP_KEYS
+    step_keys = STEP_VALUES if compare.target == _VALUE else ITEMS_PER_STEP
     while stop is None or start < stop:
         versions, last = versions_at(store, start, stop, revision, step_keys)
         for key, packed in versions:

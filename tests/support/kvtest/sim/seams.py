@@ -55,9 +55,9 @@ def _module_of(thing: type) -> ModuleType:
 _SMALLER: tuple[tuple[object, str, object], ...] = (
     # A command of two keys is applied in steps.
     (applier, "LARGE_BATCH", 1),
-    (txn, "STEP_KEYS", 1),
-    (writes, "STEP_KEYS", 1),
-    (copying, "STEP_KEYS", 1),
+    (txn, "ITEMS_PER_STEP", 1),
+    (writes, "RECORDS_PER_STEP", 1),
+    (copying, "RECORDS_PER_STEP", 1),
     (filling, "_PIECE_BYTES", 1500),
     (key_blocks, "BLOCK_KEYS", 1),
     (watch, "STEP_COUNT", 1),
