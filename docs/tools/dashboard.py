@@ -18,6 +18,7 @@ FILE = Path(__file__).resolve().parents[2] / "charts/kvcluster/files/dashboard.j
 SOURCE = models.DataSourceRef(type_val="prometheus", uid="${datasource}")
 CLUSTER = 'namespace="$namespace", kvcluster="$kvcluster"'
 FAULTS = "Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss"
+READER, NO_READER = 'reader="true"', 'reader=""'
 
 Panel = stat.Panel | timeseries.Panel | statetimeline.Panel
 
@@ -27,9 +28,9 @@ def of(metric: str, *matchers: str) -> str:
     return f"{metric}{{{', '.join((CLUSTER, *matchers))}}}"
 
 
-def each(metric: str) -> str:
+def each(metric: str, *matchers: str) -> str:
     """One line for each member, which goes on when the pod gets another address."""
-    return f"max by (pod) ({of(metric)})"
+    return f"max by (pod) ({of(metric, *matchers)})"
 
 
 def rate(metric: str, by: str, *matchers: str) -> str:
@@ -105,7 +106,11 @@ def overview() -> Iterator[Panel]:
     yield number(
         "Degraded", condition("Degraded"), about="If yes, kubectl describe kvcluster says why."
     ).mappings(words(("no", "green"), ("yes", "orange")))
-    yield number("Ready members", f"max({of('kvoperator_cluster_ready_replicas')})", about="Ready pods.")
+    yield number(
+        "Ready members",
+        f"max({of('kvoperator_cluster_ready_replicas')})",
+        about="Ready pods, without readers.",
+    )
     yield number(
         "Quota used",
         f"max({of('etcd_mvcc_db_total_size_in_bytes')} / ({of('etcd_server_quota_backend_bytes')} > 0))",
@@ -125,6 +130,7 @@ def overview() -> Iterator[Panel]:
 def consensus() -> Iterator[Panel]:
     role = f"({each('etcd_server_has_leader')} + {each('etcd_server_is_leader')})"
     role = f"({each('etcd_server_is_learner')} == 1) * 3 or {role}"
+    role = f"(5 - {each('kvnode_reader_caught_up', READER)}) or {role}"
     yield (
         statetimeline.Panel()
         .title("Roles")
@@ -132,14 +138,17 @@ def consensus() -> Iterator[Panel]:
         .span(8)
         .height(8)
         .mappings(
-            words(("no leader", "red"), ("follower", "blue"), ("leader", "green"), ("learner", "yellow"))
+            words(
+                *(("no leader", "red"), ("follower", "blue"), ("leader", "green"), ("learner", "yellow")),
+                *(("reader", "purple"), ("reader that lags", "orange")),
+            )
         )
         .with_target(prometheus.Dataquery().ref_id("A").expr(role).legend_format("{{pod}}").range())
     )
     yield chart(
         "Leader changes in 15 minutes",
         "short",
-        (f"round(max(increase({of('etcd_server_leader_changes_seen_total')}[15m])))", "changes"),
+        (f"round(max(increase({of('etcd_server_leader_changes_seen_total', NO_READER)}[15m])))", "changes"),
         about="A rolling restart causes a few. More point to a slow disk or network, or a lack of CPU.",
     )
     yield chart(
@@ -190,6 +199,29 @@ def requests() -> Iterator[Panel]:
         (p99("etcd_network_peer_round_trip_time_seconds"), "$pod"),
         about="Each write and each linearizable read waits for one round trip.",
     )
+
+
+def readers() -> Iterator[Panel]:
+    caught_up = each("kvnode_reader_caught_up", READER)
+    yield chart(
+        "Readers",
+        "short",
+        (f"sum({caught_up})", "caught up"),
+        (f"count({caught_up})", "answer Prometheus"),
+        about="Only readers that have caught up get new connections from the client Service.",
+    ).no_value("no readers")
+    yield chart(
+        "Lag of the readers",
+        "s",
+        (each("kvnode_reader_lag_seconds", READER), "$pod"),
+        about="Up to a second is normal. At 5 s, a reader leaves the client Service.",
+    ).no_value("no readers")
+    yield chart(
+        "Log entries that readers lack",
+        "short",
+        (f"max by (To) ({of('kvnode_reader_lag_entries')})", "member $To"),
+        about="As the leader sees it, so it includes readers that are down. status.readers has their IDs.",
+    ).no_value("no readers")
 
 
 def storage() -> Iterator[Panel]:
@@ -286,6 +318,7 @@ ROWS = {
     "Overview": overview,
     "Consensus": consensus,
     "Requests": requests,
+    "Readers": readers,
     "Storage": storage,
     "Backups and standby": backups,
     "Resources": resources,

@@ -41,6 +41,10 @@ def first(metric: str, values: str | None, labels: str = "") -> Series:
     return members(metric, values, labels, PODS[:1])
 
 
+def reader(metric: str, values: str, labels: str = "") -> Series:
+    return members(metric, values, f'reader="true", {labels}', ("demo-reader-0",))
+
+
 def operator(metric: str, values: str | None, labels: str = CLUSTER, pod: str = "active") -> Series:
     return {f'kvoperator_{metric}{{job="{OPERATOR}", pod="{pod}", {labels}}}': values}
 
@@ -150,6 +154,25 @@ CASES = {
     "no member is discovered": Case(NO_MEMBERS, "KVClusterMetricsMissing"),
     "one member is cut off": Case(
         {**first("etcd_server_has_leader", "0"), **first("kvnode_follow_lag_seconds", "0+60x70")}
+    ),
+    "a reader is cut off, with an old picture of the cluster": Case(
+        {
+            **reader("etcd_server_has_leader", "0"),
+            **reader("etcd_server_leader_changes_seen_total", "0+6x70"),
+            **reader("etcd_debugging_server_alarms", "1", 'alarm_type="NOSPACE"'),
+            **reader("etcd_debugging_server_alarms", "1", 'alarm_type="CORRUPT"'),
+            **reader("etcd_mvcc_db_total_size_in_bytes", "1000"),
+            **reader("etcd_server_quota_backend_bytes", "1000"),
+        }
+    ),
+    "a reader doesn't stand in for a voter": Case(
+        {
+            **FAULTS["KVClusterNoLeader"],
+            **FAULTS["KVClusterMetricsMissing"],
+            **reader("etcd_server_has_leader", "1"),
+            **reader("up", "1"),
+        },
+        "KVClusterNoLeader KVClusterMetricsMissing",
     ),
     "a standby is being filled": Case(
         {**members("kvnode_follow_filling", "1"), **members("kvnode_follow_lag_seconds", "0+60x70")}

@@ -1,8 +1,8 @@
 """The dashboard's queries and the alerts' expressions in a real Prometheus.
 
-It scrapes three real members, which follow a fourth at first. It also scrapes the operator's own metrics and
-HTTP server after its passes over a simulated Kubernetes with backups. The labels come from the chart's
-PodMonitors and the operator's pods.
+It scrapes three real voters and a reader, which follow another cluster at first. It also scrapes the
+operator's own metrics and HTTP server after its passes over a simulated Kubernetes with backups. The labels
+come from the chart's PodMonitors and the operator's pods.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from kvclient.aio import Client as AsyncClient
 from kvclient.follow import control
 from kvoperator.base.metrics import Metrics
 from kvoperator.clients.kube import PODS
+from kvoperator.model.readers import reader_labels, reader_name
 from kvoperator.runtime.http import serve
 from kvtest.following import FollowerProcess, eventually
 from kvtest.helm import CHARTS, needs_helm, one, template
@@ -54,7 +55,7 @@ def check_dashboard(prometheus: Prometheus, board: dict, client: Client) -> None
         with contextlib.suppress(KvClientError):  # refused until the members are filled
             client.put("key", "value")
             client.get("key")
-        if prometheus.query("count(up == 1) == 5"):
+        if prometheus.query("count(up == 1) == 6"):
             queries[:] = [
                 query
                 for query in queries
@@ -68,6 +69,18 @@ def check_dashboard(prometheus: Prometheus, board: dict, client: Client) -> None
         if variable["type"] == "query":
             selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", filled(variable["query"])).groups()
             assert prometheus.ask(f"label/{label}/values", {"match[]": selector}) == [VARIABLES[f"${label}"]]
+
+
+def check_roles(prometheus: Prometheus, board: dict) -> None:
+    (panel,) = (each for each in board["panels"] if each["title"] == "Roles")
+    (words,) = (each["options"] for each in panel["fieldConfig"]["defaults"]["mappings"])
+
+    def wrong_roles() -> list[str]:
+        found = prometheus.query(filled(panel["targets"][0]["expr"]))
+        roles = sorted(words[f"{value:.0f}"]["text"] for _, value in found)
+        return [] if roles == ["follower", "follower", "leader", "reader"] else [str(roles)]
+
+    until_none_is_left(wrong_roles)
 
 
 def check_selectors(prometheus: Prometheus, expressions: list[str]) -> None:
@@ -128,32 +141,36 @@ def check_all(folder: Path, operator_ports: list[int], pods: list[dict]) -> None
     of_operator, of_members = (each for each in objects if each["kind"] == "PodMonitor")
     pod = one(objects, "Deployment")["spec"]["template"]["metadata"] | {"namespace": "system"}
 
-    cluster = ClusterProcesses(folder, 3, flags={"quota-backend-bytes": "4000000"})
+    flags = {"quota-backend-bytes": "4000000", "feature-level-delay": "0s"}
+    cluster = ClusterProcesses(folder, 3, flags=flags)
     cluster[0].flags["metrics"] = "extensive"
     (folder / "source").mkdir()
     source = ClusterProcesses(folder / "source", 1)
-    ports = (member.metrics_port for member in cluster)
     selector = of_members["spec"]["selector"]["matchLabels"]
     member_pods = [each for each in pods if selector.items() <= each["labels"].items()]
-    scrapes = [
-        scrape_config(of_operator, {port: pod | {"name": f"operator-{port}"} for port in operator_ports}),
-        scrape_config(of_members, dict(zip(ports, member_pods, strict=True))),
-    ]
+    operators = {port: pod | {"name": f"operator-{port}"} for port in operator_ports}
+
+    def add_reader_and_list_targets() -> list[dict]:
+        cluster.add_reader()
+        members = dict(zip((member.metrics_port for member in cluster), member_pods, strict=True))
+        return [scrape_config(of_operator, operators), scrape_config(of_members, members)]
+
     with (
-        running_prometheus(folder, scrapes) as prometheus,
         cluster,
+        running_prometheus(folder, add_reader_and_list_targets()) as prometheus,
         source,
-        FollowerProcess(source.endpoints, cluster.endpoints, folder / "follower.log") as follower,
+        FollowerProcess(source.endpoints, cluster.endpoints[:3], folder / "follower.log") as follower,
         Client(cluster.endpoints[:1], timeout_s=60) as client,
     ):
         # A cluster that has been written can't begin to follow.
-        follows = "sum(kvnode_following) == 3"
+        follows = "sum(kvnode_following) == 4"
         until_none_is_left(lambda: [] if prometheus.query(follows) else [follows])
         check_dashboard(prometheus, board, client)
+        check_roles(prometheus, board)
         panels = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
         check_selectors(prometheus, [*alerts.values(), *panels])
         check_lag(prometheus, alerts["KVClusterStandbyLagging"], follower)
-        asyncio.run(promote(cluster.endpoints))
+        asyncio.run(promote(cluster.endpoints[:3]))
         check_faults(prometheus, alerts, cluster, client)
 
 
@@ -163,6 +180,7 @@ async def test_every_query_returns_data_and_real_faults_meet_the_alerts(tmp_path
     active.is_leader.set(1)  # the process does these two, not the passes
     active.passes.labels("done").inc()
     pods = [pod["metadata"] for pod in (*world.kube.all(PODS, NAMESPACE), world.archiver.pod(world))]
+    pods.append({"name": reader_name(NAME, 0), "namespace": NAMESPACE, "labels": reader_labels(NAME)})
     ports = [free_port(), free_port()]
     async with contextlib.AsyncExitStack() as stack:
         for port, metrics in zip(ports, (active, standby), strict=True):

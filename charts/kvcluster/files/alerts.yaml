@@ -2,6 +2,7 @@
 # docs/guides/runbook.md.
 #
 # Only the active operator reports clusters. While another one takes over, last_over_time and `max by` keep an alert's state.
+# A reader that is cut off has an old picture of the cluster, so alerts about the cluster's state leave readers out.
 groups:
   - name: kvcluster.availability
     rules:
@@ -62,7 +63,7 @@ groups:
           description: "A reader of {{ $labels.namespace }}/{{ $labels.kvcluster }} is down, lags or can't be added."
       # The limit leaves room for a rolling restart.
       - alert: KVClusterLeaderChanges
-        expr: max by (namespace, kvcluster) (increase(etcd_server_leader_changes_seen_total{job="kvnode"}[15m])) > 5
+        expr: max by (namespace, kvcluster) (increase(etcd_server_leader_changes_seen_total{job="kvnode", reader=""}[15m])) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -109,7 +110,7 @@ groups:
     rules:
       - alert: KVClusterOutOfSpace
         expr: |-
-          max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", alarm_type="NOSPACE"}) == 1
+          max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", reader="", alarm_type="NOSPACE"}) == 1
           or
           count by (namespace, kvcluster) (kvnode_disk_free_bytes{job="kvnode", reader=""} < kvnode_disk_reserve_bytes{job="kvnode"})
         for: 3m
@@ -118,7 +119,7 @@ groups:
           summary: A cluster refuses writes for lack of space.
           description: "The quota or a disk of {{ $labels.namespace }}/{{ $labels.kvcluster }} is full."
       - alert: KVClusterCorrupt
-        expr: max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", alarm_type="CORRUPT"}) == 1
+        expr: max by (namespace, kvcluster) (etcd_debugging_server_alarms{job="kvnode", reader="", alarm_type="CORRUPT"}) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -126,7 +127,7 @@ groups:
           description: "The members of {{ $labels.namespace }}/{{ $labels.kvcluster }} differ, or another cluster has taken over from it."
       # Members begin to compact at 70 %, so this fires only if that doesn't help or is turned off.
       - alert: KVClusterQuotaNearlyFull
-        expr: max by (namespace, kvcluster) (etcd_mvcc_db_total_size_in_bytes{job="kvnode"} / (etcd_server_quota_backend_bytes{job="kvnode"} > 0)) > 0.8
+        expr: max by (namespace, kvcluster) (etcd_mvcc_db_total_size_in_bytes{job="kvnode", reader=""} / (etcd_server_quota_backend_bytes{job="kvnode"} > 0)) > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
