@@ -21,6 +21,7 @@ __all__ = [
     "reader_host",
     "reader_labels",
     "reader_name",
+    "reader_ordinal",
     "reader_selector",
     "workload_name",
 ]
@@ -38,6 +39,7 @@ class ReadersReason(StrEnum):
     SERVING = "ReadersServing"
     CHANGING = "ReadersChanging"
     WAITING = "ReadersWaiting"
+    ROLLBACK_WINDOW = "ReadersAwaitRollbackWindow"
     UNHEALTHY = "ReadersUnhealthy"
     REFUSED = "ReadersRefused"
     UNSUPPORTED = "ReadersUnsupported"
@@ -58,6 +60,10 @@ def workload_name(cluster: str) -> str:
 
 def reader_name(cluster: str, ordinal: int) -> str:
     return names.pod_name(workload_name(cluster), ordinal)
+
+
+def reader_ordinal(cluster: str, name: str) -> int | None:
+    return names.ordinal_of(workload_name(cluster), name)
 
 
 def reader_host(cluster: str, namespace: str, ordinal: int) -> str:

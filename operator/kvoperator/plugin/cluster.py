@@ -64,6 +64,10 @@ class Cluster:
         return {one["name"]: one for one in self.status("members") or ()}
 
     @property
+    def readers(self) -> dict[str, Json]:
+        return {one["name"]: one for one in self.status("readers", "members") or ()}
+
+    @property
     def is_observed(self) -> bool:
         """Whether the status describes the present spec."""
         return bool(self.status("observedGeneration") == self.live["metadata"].get("generation"))

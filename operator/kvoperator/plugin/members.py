@@ -7,17 +7,17 @@ from kvclient.cli.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
+from kvoperator.model.readers import reader_ordinal, workload_name
 from kvoperator.model.status import OperationType
 from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster
-from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION
+from kvoperator.plugin.kubectl import CLUSTERS
+from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION, MEMBER_OR_READER_COMPLETION
 from kvoperator.plugin.requests import request
 from kvoperator.plugin.session import plugin_session
 from kvoperator.plugin.waiting import YES, Patience, confirm, require_operator, waits
 
 __all__ = ["adopt", "detach", "recover", "replace"]
-
-_MEMBER = click.argument("member", shell_complete=MEMBER_COMPLETION)
 
 
 def _cluster_of(member: str) -> tuple[Cluster, str]:
@@ -25,15 +25,29 @@ def _cluster_of(member: str) -> tuple[Cluster, str]:
     found = re.fullmatch(r"(?:pods?/)?((.+)-(?:0|[1-9][0-9]*))", member)
     if found is None:
         raise click.UsageError(f"MEMBER is the name of a pod, such as demo-1, and not {member!r}")
-    cluster = plugin_session().choose(found[2])
+    session, name = plugin_session(), found[2]
+    # demo-reader-0 is a reader of demo, unless there is a cluster demo-reader.
+    shorter = name.rpartition("-")[0]
+    if name == workload_name(shorter) and session.kvcluster != name:
+        session.kubectl.keep_context()
+        if session.kvcluster or session.kubectl.find(CLUSTERS, name) is None:
+            name = shorter
+    cluster = session.choose(name)
     require_operator(cluster)
     return cluster, found[1]
 
 
 def _no_member(cluster: Cluster, member: str) -> CommandFailedError:
-    return CommandFailedError(
-        f"{cluster} has no member {member}; its members are {', '.join(cluster.members) or 'not known'}"
-    )
+    known = ", ".join([*cluster.members, *cluster.readers])
+    return CommandFailedError(f"{cluster} has no member {member}; its members are {known or 'not known'}")
+
+
+def _voter_of(member: str) -> tuple[Cluster, str]:
+    """For the requests that continue with the data of one volume."""
+    cluster, member = _cluster_of(member)
+    if reader_ordinal(cluster.name, member) is not None:
+        raise CommandFailedError(f"{member} is a reader, whose volume ends with its pod. Name a voter")
+    return cluster, member
 
 
 def _is_busy(cluster: Cluster, kind: OperationType, member: str) -> bool:
@@ -47,33 +61,53 @@ def _ids(cluster: Cluster) -> set[str]:
 
 
 @click.command("replace")
-@_MEMBER
+@click.argument("member", shell_complete=MEMBER_OR_READER_COMPLETION)
 @YES
 @waits
 def replace(member: str, yes: bool, patience: Patience) -> None:
     """Remove MEMBER, delete its volume, and add a new member of the same name.
 
     Use this if the member's node is gone for good, or its data is damaged. The new member copies the data
-    from the others, so the cluster needs a quorum.
+    from the others, so the cluster needs a quorum. MEMBER may be a reader.
     """
     cluster, member = _cluster_of(member)
-    if member not in cluster.members:
+    if member not in cluster.members and member not in cluster.readers:
         raise _no_member(cluster, member)
     if not cluster.holds("Available"):
         raise CommandFailedError(
             f"{cluster} has no quorum, and a replacement needs one. To see what you can do: "
             + cluster.command(f"status {cluster.name}")
         )
-    if len(cluster.members) == 1:
+    is_reader = member in cluster.readers
+    if len(cluster.members) == 1 and not is_reader:
         raise CommandFailedError(
             f"{member} is the only member, so no other has the data. Scale the cluster to 3 first"
         )
-    old_id = cluster.members[member].get("id")
     confirm(
         cluster,
         f"this deletes the volume of {member}. A new member copies the data from the others.",
         yes=yes,
     )
+    (_replace_reader if is_reader else _replace_voter)(cluster, member, patience)
+
+
+def _replace_reader(cluster: Cluster, member: str, patience: Patience) -> None:
+    """A reader's volume and member end with its pod, so the operator needs no request."""
+    old_id = cluster.readers[member].get("id")
+    cluster.kubectl.run("delete", "pod", member, "--ignore-not-found", "--wait=false")
+
+    def is_done(now: Cluster) -> bool:
+        if member not in now.readers and now.is_settled:
+            raise CommandFailedError(f"{member} is gone, and spec.readers asks for no new one")
+        new = now.readers.get(member, {})
+        return bool(new.get("ready")) and new.get("id") not in (None, old_id)
+
+    if done := patience.for_cluster(cluster, is_done):
+        click.echo(f"Replaced {member}. The new reader {done.readers[member]['id']} serves.")
+
+
+def _replace_voter(cluster: Cluster, member: str, patience: Patience) -> None:
+    old_id = cluster.members[member].get("id")
 
     def is_done(now: Cluster) -> bool:
         new = now.members.get(member, {})
@@ -106,7 +140,7 @@ def recover(member: str | None, yes: bool, patience: Patience) -> None:
         cluster = plugin_session().cluster
         require_operator(cluster)
     else:
-        cluster, member = _cluster_of(member)
+        cluster, member = _voter_of(member)
     message = str(cluster.condition("Available").get("message", ""))
     is_under_way = cluster.status("operation", "type") == OperationType.RECOVER
     if cluster.holds("Available") and not is_under_way:
@@ -149,7 +183,7 @@ def recover(member: str | None, yes: bool, patience: Patience) -> None:
 
 
 @click.command("detach")
-@_MEMBER
+@click.argument("member", shell_complete=MEMBER_COMPLETION)
 @YES
 @waits
 def detach(member: str, yes: bool, patience: Patience) -> None:
@@ -157,7 +191,7 @@ def detach(member: str, yes: bool, patience: Patience) -> None:
 
     The other copied volumes are deleted. Wait until the backup tool has restored the volumes.
     """
-    cluster, member = _cluster_of(member)
+    cluster, member = _voter_of(member)
     if cluster.reason not in (Reason.COPY, Reason.DETACHING, Reason.FOREIGN_VOLUME):
         raise CommandFailedError(f"{cluster} is not a copy; its status is {cluster.reason or 'missing'}")
     confirm(cluster, f"this keeps the data of {member}, and deletes the other copied volumes.", yes=yes)

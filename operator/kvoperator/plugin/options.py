@@ -7,11 +7,17 @@ import click
 from kvclient.cli.session import CommandFailedError
 
 from kvoperator.plugin.advice import CHOSEN_KUBERNETES
-from kvoperator.plugin.cluster import find_cluster
+from kvoperator.plugin.cluster import Cluster, find_cluster
 from kvoperator.plugin.kubectl import CLUSTERS, USERS
 from kvoperator.plugin.session import ClusterSession
 
-__all__ = ["CLUSTER_ARGUMENT", "MEMBER_COMPLETION", "cluster_options", "completing_names"]
+__all__ = [
+    "CLUSTER_ARGUMENT",
+    "MEMBER_COMPLETION",
+    "MEMBER_OR_READER_COMPLETION",
+    "cluster_options",
+    "completing_names",
+]
 
 Completer = Callable[[click.Context, click.Parameter, str], list[str]]
 
@@ -35,11 +41,18 @@ def completing_names(kind: str) -> Completer:
     return _completing(lambda session: [one["metadata"]["name"] for one in session.kubectl.all(kind)])
 
 
-def _members(session: ClusterSession) -> list[str]:
+def _clusters(session: ClusterSession) -> list[Cluster]:
     if session.kvcluster:
-        return list(find_cluster(session.kubectl, session.kvcluster).members)
-    clusters = session.kubectl.all(CLUSTERS)
-    return [one["name"] for cluster in clusters for one in cluster.get("status", {}).get("members", ())]
+        return [find_cluster(session.kubectl, session.kvcluster)]
+    return [Cluster(session.kubectl, live) for live in session.kubectl.all(CLUSTERS)]
+
+
+def _members(session: ClusterSession) -> list[str]:
+    return [name for cluster in _clusters(session) for name in cluster.members]
+
+
+def _members_and_readers(session: ClusterSession) -> list[str]:
+    return [name for cluster in _clusters(session) for name in (*cluster.members, *cluster.readers)]
 
 
 def _contexts(session: ClusterSession) -> list[str]:
@@ -47,6 +60,7 @@ def _contexts(session: ClusterSession) -> list[str]:
 
 
 MEMBER_COMPLETION: Final = _completing(_members)
+MEMBER_OR_READER_COMPLETION: Final = _completing(_members_and_readers)
 CLUSTER_ARGUMENT: Final = click.argument(
     "name", metavar="[CLUSTER]", required=False, shell_complete=completing_names(CLUSTERS)
 )

@@ -32,7 +32,7 @@ _KINDS: Final = (
     *("pods", "statefulsets", "persistentvolumeclaims", "services"),
     *("poddisruptionbudgets", "networkpolicies", "jobs"),
 )
-_OUR_PODS: Final = "--selector=app.kubernetes.io/name in (kvcluster,kvcluster-snapshot)"
+_OUR_PODS: Final = "--selector=app.kubernetes.io/name in (kvcluster,kvcluster-reader,kvcluster-snapshot)"
 _OPERATORS: Final = "--selector=app.kubernetes.io/name=kvoperator"
 _PARALLEL: Final = 4
 
@@ -131,7 +131,7 @@ class _Bundle:
     def _events(self, objects: list[Json]) -> list[Json]:
         """By name, so that those about a pod's predecessors are there too."""
         wanted = {(one["kind"], one["metadata"]["name"]) for one in objects}
-        wanted |= {("Pod", name) for name in self._cluster.members}
+        wanted |= {("Pod", name) for name in (*self._cluster.members, *self._cluster.readers)}
         events = self._read("events", partial(self._cluster.kubectl.all, "events"))
         return [
             one

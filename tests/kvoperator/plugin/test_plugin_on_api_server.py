@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from kvoperator.model.readers import reader_labels
 from kvoperator.plugin import waiting
 from kvoperator.plugin.app import run
 from kvoperator.plugin.kubectl import Json
@@ -172,6 +173,29 @@ def test_replace_waits_until_the_new_member_votes(apps: Namespace) -> None:
     assert "The new member d votes" in text
 
 
+def test_replace_takes_a_reader_but_recover_and_detach_do_not(apps: Namespace) -> None:
+    def report(**reader: object) -> None:
+        apps.report(members=members("a"), readers={"members": [{"name": "demo-reader-0", **reader}]})
+
+    def has_begun() -> None:
+        assert apps.request("GET", "pods")["items"] == []
+        report(ready=True)
+
+    apps.cluster(readers=1)
+    apps.create("Pod", "demo-reader-0", spec={"containers": [{"name": "kvnode", "image": "node"}]})
+    report(id="r", ready=True)
+    assert "nothing was changed" in apps.fails("replace demo-reader-0")
+    assert "its members are demo-0, demo-reader-0" in apps.fails("replace demo-reader-1 -c demo --yes")
+    for command in ("recover", "detach"):
+        assert "Name a voter" in apps.fails(f"{command} demo-reader-0 --yes")
+    steps = (has_begun, lambda: report(id="s", ready=False), lambda: report(id="s", ready=True))
+    assert "The new reader s serves" in apps.succeeds("replace demo-reader-0 --yes", *steps)
+
+    apps.cluster("demo-reader")
+    apps.succeeds("replace demo-reader-0 --yes --no-wait")
+    assert "demo-reader-0" in apps.live("demo-reader")["metadata"]["annotations"].values()
+
+
 def test_recover_takes_the_advised_member_and_reports_a_refusal(apps: Namespace) -> None:
     apps.cluster()
     apps.report(serves=False, message=ADVICE)
@@ -259,6 +283,8 @@ def test_a_report_is_private_and_overwrites_nothing(apps: Namespace, tmp_path: P
     apps.cluster()
     permissions = [{"prefix": "/hidden/", "access": "Read"}]
     apps.create("KVUser", "shop", spec={"clusterRef": {"name": "demo"}, "permissions": permissions})
+    reader = {"name": "demo-reader-0", "labels": reader_labels("demo")}
+    apps.create("Pod", "", metadata=reader, spec={"containers": [{"name": "kvnode", "image": "node"}]})
     file = tmp_path / "report.tar.gz"
     apps.succeeds(f"report -f {file} --operator-namespace {apps.name}")
     assert "File exists" in apps.fails(f"report -f {file}")
@@ -266,16 +292,18 @@ def test_a_report_is_private_and_overwrites_nothing(apps: Namespace, tmp_path: P
     with tarfile.open(file) as bundle:
         files = {one.name.partition("/")[2]: bundle.extractfile(one).read() for one in bundle}
     assert yaml.safe_load(files["objects/kvusers.yaml"])["metadata"]["name"] == "shop"
+    assert yaml.safe_load(files["objects/pods.yaml"])["metadata"]["name"] == "demo-reader-0"
     assert json.loads(files["status.json"])["serves"]
     assert not any(b"hidden" in text for text in files.values())
 
 
 def test_kubectl_finds_the_plugin_and_its_completer(apps: Namespace, tmp_path: Path) -> None:
     apps.cluster()
-    apps.report(serves=False, message="demo-1 and demo-2 don't run")
+    readers = {"members": [{"name": "demo-reader-0", "ready": False}]}
+    apps.report(serves=False, message="demo-1 and demo-2 don't run", readers=readers)
     kv = Plugin(tmp_path, apps.server.kubeconfig())
     status = kv.run("status", "-n", apps.name)
     assert status.code == 1
     assert "! QuorumLost: demo-1 and demo-2 don't run" in status.text
     offered = kv.shell(f"kubectl __complete kv replace -n {apps.name} --request-timeout=60s dem").text
-    assert offered.split() == ["demo-0", "demo-1", "demo-2", ":4"]
+    assert offered.split() == ["demo-0", "demo-1", "demo-2", "demo-reader-0", ":4"]

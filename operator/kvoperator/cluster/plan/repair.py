@@ -19,6 +19,7 @@ from kvoperator.model.actions import DeleteClaim, DeletePod, MoveLeader, RemoveM
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import ExitCode, MemberView, ObservedPod
+from kvoperator.model.readers import reader_ordinal
 from kvoperator.model.spec import RepairMode
 from kvoperator.model.status import Operation, OperationType, Step
 
@@ -112,6 +113,9 @@ def take_replace_request(context: Context) -> Decision | None:
         return refuse(context, request, f"a replacement of {context.pod_name(begun.ordinal)} is under way")
     ordinal, known = request.ordinal, context.view.by_ordinal
     member = known.get(ordinal) if ordinal is not None else None
+    if reader_ordinal(context.observed.name, request.value) in context.observed.readers.pods:
+        command = f"kubectl delete pod {request.value} -n {context.observed.namespace}"
+        return refuse(context, request, f"it is a reader. To replace it, delete its pod: {command}")
     if ordinal is None or member is None:
         members = ", ".join(context.pod_name(n) for n in sorted(known))
         return refuse(context, request, f"no member has this name; the members are {members}")
