@@ -33,6 +33,7 @@ _NORMAL_REASONS: Final = (
     FollowReason.PROMOTED,
     ReadersReason.CHANGING,
     ReadersReason.WAITING,
+    ReadersReason.ROLLBACK_WINDOW,
 )
 """These belong to changes that the user has asked for, so they cause no warning."""
 

@@ -8,6 +8,7 @@ from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
 from kvoperator.clients.kube import (
     CLUSTERS,
     DISRUPTION_BUDGETS,
+    EVENTS,
     NETWORK_POLICIES,
     PODS,
     SERVICES,
@@ -16,6 +17,7 @@ from kvoperator.clients.kube import (
 from kvoperator.errors import MemberRefusedError, MemberTooOldError
 from kvoperator.model import names
 from kvoperator.model.spec import SpecError, parse_cluster_spec
+from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import set_secret
 from kvtest.operator.readers import READERS
 from kvtest.operator.tls import TlsWorld, own_secrets
@@ -171,11 +173,46 @@ async def test_the_condition_says_why_the_members_refuse_readers() -> None:
     world.readers.refusal = MemberTooOldError("unknown service")
     world.change_spec({"version": "latest"})
     await until(world, lambda: world.readers.pods(world) and reason(world) == "ReadersUnsupported")
-    world.readers.refusal = MemberRefusedError("all members must first run for 900 s; try again in 12 s")
+    world.readers.refusal = MemberRefusedError("member demo-1 is not connected")
     await until(world, lambda: reason(world) == "ReadersRefused")
-    assert world.condition("Ready")["message"].endswith("must first run for 900 s")
+    assert world.condition("Ready")["message"].endswith("demo-1 is not connected")
     world.readers.refusal = None
     await as_specified(world)
+
+
+async def test_the_status_says_until_when_and_why_the_first_reader_waits() -> None:
+    world = await started(replicas=1, readers=0)
+    world.change_spec({"readers": 1})
+    end_s, messages = world.now_s // 60 * 60 + 840, set()  # at a full minute, where rounding could waver
+    for jitter_s in (-3, 3) * 3:
+        left = f"try again in {end_s - world.now_s + jitter_s:.0f} s (--feature-level-delay)"
+        world.readers.refusal = MemberRefusedError(f"all members must first run for 900 s, so ...; {left}")
+        for _ in range(3):
+            await until(world, lambda: world.condition("Ready")["reason"] == "ReadersAwaitRollbackWindow")
+        messages.add(world.condition("Ready")["message"])
+    (message,) = messages
+    assert any(f"at about {to_timestamp(end_s + late_s)}, " in message for late_s in (0, 60))
+    assert "when all voters have run for 15 minutes" in message
+    world.readers.refusal = None
+    await as_specified(world)
+
+
+async def test_a_reader_that_does_not_catch_up_points_to_the_namespaces_policy() -> None:
+    world = await started(replicas=1, readers=1)
+    spec = {"podSelector": {"matchLabels": names.selector_labels(NAME)}}
+    metadata = {"name": "voters", "namespace": NAMESPACE}
+    world.kube.put(NETWORK_POLICIES, {"kind": "NetworkPolicy", "metadata": metadata, "spec": spec})
+    world.readers.lagging.add(f"{READERS}-0")
+    await until(world, lambda: "voters may block" in world.condition("ReadersReady")["message"], step_s=30)
+
+
+async def test_a_request_to_replace_a_reader_is_answered_with_the_way_to_do_it() -> None:
+    world = await started(replicas=1, readers=1)
+    (cluster,) = world.kube.all(CLUSTERS, NAMESPACE)
+    request = {names.ANNOTATION_REPLACE_MEMBER: f"{READERS}-0"}
+    world.kube.update(CLUSTERS, cluster, lambda one: one["metadata"]["annotations"].update(request))
+    advice = f"kubectl delete pod {READERS}-0"
+    await until(world, lambda: any(advice in one["message"] for one in world.kube.all(EVENTS, NAMESPACE)))
 
 
 async def test_no_reader_starts_if_the_certificate_lists_only_the_voters() -> None:

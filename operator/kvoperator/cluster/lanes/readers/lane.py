@@ -1,7 +1,6 @@
 """The entry of this lane in the table. It makes no request for a cluster without readers."""
 
 import base64
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -13,6 +12,7 @@ from kvoperator.clients.kube import PODS, SECRETS
 from kvoperator.cluster.act import act_on_cluster, healthy_endpoints
 from kvoperator.cluster.inspection.checks import Use, check
 from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
+from kvoperator.cluster.lanes.readers.refusals import refusal_text
 from kvoperator.cluster.lanes.readers.report import readers_condition, readers_status
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
@@ -21,7 +21,7 @@ from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeRefusedError, MemberRefusedError, MemberTooOldError
 from kvoperator.model.inspection import CertificateReason
-from kvoperator.model.readers import ANNOTATION_REFUSAL, ReadersCondition, ReadersReason, reader_host
+from kvoperator.model.readers import ANNOTATION_REFUSAL, ReadersCondition, reader_host
 
 __all__ = ["LANE"]
 
@@ -34,7 +34,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     if not (context.spec.readers or readers.pods or readers.workload or readers.members):
         return Proposal(sections={"readers": None})
     changes, warning = tuple(readers.changes()), await _warning(readers, tools)
-    shown = readers_condition(readers, warning, has_work=bool(changes))
+    shown = readers_condition(readers, warning, work=changes[0].description if changes else "")
     is_idle = shown.status == "True" or context.spec.is_hibernated or context.spec.is_paused
     return Proposal(
         changes=changes,
@@ -83,17 +83,14 @@ async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event
 async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Event]:
     """Add the reader. A refusal goes into an annotation of its pod, from which later passes report it."""
     observed, refusal, events = context.observed, "", []
+    before = observed.readers.refusals.get(action.pod_name, "")
     members = await tools.connect(observed.namespace, context.spec)
     try:
         member_id = await members.add_reader(healthy_endpoints(context), action.peer_url)
         events = [Event(reason="ReaderAdded", message=f"added {action.pod_name} ({member_id:x}) as a reader")]
-    except MemberTooOldError:
-        advice = "Set spec.version to 0.2.0 or later"
-        refusal = f"{ReadersReason.UNSUPPORTED}: the members' image has no readers. {advice}"
-    except MemberRefusedError as error:
-        # Without the countdown, which would change the pod and the status at each attempt.
-        refusal = f"{ReadersReason.REFUSED}: {re.sub(r'; try again in [0-9]+ s', '', str(error))}"
-    if refusal != observed.readers.refusals.get(action.pod_name, ""):
+    except (MemberRefusedError, MemberTooOldError) as error:
+        refusal = refusal_text(error, context.now_s, before)
+    if refusal != before:
         patch = {"metadata": {"annotations": {ANNOTATION_REFUSAL: refusal or None}}}
         await tools.cache.patch(PODS, observed.namespace, action.pod_name, patch, uid=action.pod_uid)
     return events

@@ -4,7 +4,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kvoperator.cluster.lanes.readers.plan import Readers
+from kvoperator.cluster.lanes.readers.refusals import read_refusal
 from kvoperator.cluster.plan.decision import START_S
+from kvoperator.cluster.plan.network import network_hint
 from kvoperator.model.conditions import Condition, Reason, condition
 from kvoperator.model.observed import hex_id
 from kvoperator.model.readers import ReadersCondition, ReadersReason, reader_name
@@ -29,8 +31,11 @@ def readers_status(readers: Readers, warning: str) -> Mapping[str, Any]:
     return counts | ({"members": shown} if shown else {})
 
 
-def readers_condition(readers: Readers, warning: str, *, has_work: bool) -> Condition:
-    """``warning`` is the latest from Kubernetes about a pod that is missing or doesn't start."""
+def readers_condition(readers: Readers, warning: str, *, work: str) -> Condition:
+    """``warning`` is the latest from Kubernetes about a pod that is missing or doesn't start.
+
+    ``work`` describes the lane's next change, if it has one.
+    """
     spec, generation = readers.context.spec, readers.context.observed.generation
     kind, order = ReadersCondition.READY, list(ReadersReason)
     if spec.is_hibernated:
@@ -40,8 +45,8 @@ def readers_condition(readers: Readers, warning: str, *, has_work: bool) -> Cond
     if problems:
         reason, message = max(problems, key=lambda one: order.index(one[0]))
         return condition(kind, False, reason, f"{count}; {message}", generation=generation)
-    if has_work:
-        return condition(kind, False, ReadersReason.CHANGING, count, generation=generation)
+    if work:
+        return condition(kind, False, ReadersReason.CHANGING, f"{count}; {work}", generation=generation)
     return condition(kind, True, ReadersReason.SERVING, count, generation=generation)
 
 
@@ -77,16 +82,14 @@ def _state(readers: Readers, ordinal: int, warning: str) -> tuple[ReadersReason,
         return ReadersReason.WAITING, "waiting for a quorum of voters"
     is_member = any(n == ordinal for n, _ in readers.members)
     if not is_member and (refusal := context.observed.readers.refusals.get(pod.name)):
-        reason, _, message = refusal.partition(": ")
-        return (
-            ReadersReason.UNSUPPORTED if reason == ReadersReason.UNSUPPORTED else ReadersReason.REFUSED,
-            message,
-        )
+        return read_refusal(refusal)
     is_new = context.now_s - pod.created_s < START_S
     if not pod.is_running:
         return changing if is_new else unhealthy, pod.message or (not is_new and warning) or "starting"
     if not is_member:
         return changing, "waiting to be added"
+    # Policies that were written for the voters may not know the readers' labels.
+    hint = "" if is_new else network_hint(context.spec, context.observed)
     if readers.is_starting(ordinal):
-        return changing, "catching up"
-    return unhealthy, "it lags behind the voters, or can't reach them"
+        return changing, f"catching up{hint}"
+    return unhealthy, f"it lags behind the voters, or can't reach them{hint}"
