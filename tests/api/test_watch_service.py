@@ -296,6 +296,20 @@ async def test_a_client_that_does_not_read_has_a_limited_queue_and_loses_nothing
     await until(lambda: served.member.hub.slow_count == 0)
 
 
+async def test_one_change_makes_no_watch_of_a_stream_slow(
+    served: ServedMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "QUEUE_RESPONSES", 2)
+    stream, count = served.watch(), 40
+    for _ in range(count):
+        await stream.create(b"a")
+    refused: list[object] = []
+    monkeypatch.setattr(served.member.hub, "_keep_pending", lambda watcher, *_: refused.append(watcher))
+    await served.put(b"a", bytes(100_000))  # together more than the transport takes at once
+    assert [(await stream.next()).watch_id for _ in range(count)] == list(range(count))
+    assert not refused
+
+
 async def test_clients_that_do_not_read_share_a_limit_and_lose_nothing() -> None:
     value = bytes(256 * 1024)
     member = LocalMember()

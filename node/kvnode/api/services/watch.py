@@ -40,7 +40,8 @@ __all__ = ["WatchService"]
 
 _METHOD = "/etcdserverpb.Watch/Watch"
 
-#: Limits of one stream's queue: responses (etcd's number) and their bytes.
+#: Limits of one stream's queue: responses (etcd's number) and their bytes.  Each watch adds room for one more
+#: response, because one change may concern them all.
 QUEUE_RESPONSES = 128
 QUEUE_BYTES = 8 * 2**20
 #: While memory is tight, a batch with more bytes and events than this is sent from disk.  A client that
@@ -202,7 +203,7 @@ class _WatchStream:
         queue = self._queue
         if (
             self._is_closed
-            or len(queue) >= QUEUE_RESPONSES
+            or (queue and len(queue) >= self._queue_limit())
             or self._queued_bytes >= QUEUE_BYTES
             or ((queue or self._is_writing) and self._member.memory.events.room_bytes <= 0)
         ):
@@ -277,7 +278,7 @@ class _WatchStream:
                 self._is_writing = True
                 await self._write_next()
                 self._is_writing = False
-                if len(self._queue) <= QUEUE_RESPONSES // 2 and self._queued_bytes <= QUEUE_BYTES // 2:
+                if len(self._queue) <= self._queue_limit() // 2 and self._queued_bytes <= QUEUE_BYTES // 2:
                     self._has_room.set()
                     if self._refused_some:
                         self._refused_some = False
@@ -443,8 +444,11 @@ class _WatchStream:
         self._queued_bytes += response.size_bytes
         self._member.hub.held.hold(response.events, response.size_bytes)
         self._has_queued.set()
-        if len(self._queue) >= QUEUE_RESPONSES:
+        if len(self._queue) >= self._queue_limit():
             self._has_room.clear()
+
+    def _queue_limit(self) -> int:
+        return QUEUE_RESPONSES + len(self._watches)
 
 
 def _as_in_go(error: AuthError) -> str:
