@@ -25,13 +25,15 @@ _sym_db = _symbol_database.Default()
 from kvnode.pb import rpc_pb2 as kvnode_dot_pb_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvnode/pb/readers.proto\x12\tkvcluster\x1a\x13kvnode/pb/rpc.proto2Q\n\x07Readers\x12\x46\n\x03\x41\x64\x64\x12\x1e.etcdserverpb.MemberAddRequest\x1a\x1f.etcdserverpb.MemberAddResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvnode/pb/readers.proto\x12\tkvcluster\x1a\x13kvnode/pb/rpc.proto\"=\n\x10ReaderAddRequest\x12\x10\n\x08peerURLs\x18\x01 \x03(\t\x12\x11\n\tskipDelay\x18\x03 \x01(\x08J\x04\x08\x02\x10\x03\x32N\n\x07Readers\x12\x43\n\x03\x41\x64\x64\x12\x1b.kvcluster.ReaderAddRequest\x1a\x1f.etcdserverpb.MemberAddResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvnode.pb.readers_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_READERS']._serialized_start=59
-  _globals['_READERS']._serialized_end=140
+  _globals['_READERADDREQUEST']._serialized_start=59
+  _globals['_READERADDREQUEST']._serialized_end=120
+  _globals['_READERS']._serialized_start=122
+  _globals['_READERS']._serialized_end=200
 # @@protoc_insertion_point(module_scope)

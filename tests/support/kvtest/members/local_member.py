@@ -188,7 +188,7 @@ class LocalMember:
         self._change(MemberChange(1, kind, member_id, tuple(peer_urls)))
         return self.applier.membership.members[member_id]
 
-    async def _add_reader(self, peer_urls: Sequence[str]) -> MemberRecord:
+    async def _add_reader(self, peer_urls: Sequence[str], *, skip_delay: bool = False) -> MemberRecord:
         members = self.applier.membership.members
         await self.propose_and_wait(CommandKind.FEATURE_LEVEL, encode_level(READER_LEVEL, members))
         member_id = MemberId(MEMBER_ID + len(members))
