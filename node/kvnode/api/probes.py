@@ -85,6 +85,11 @@ class Probes:
         return self._reader_checks if self._member.state.is_reader else self._voter_checks
 
     @property
+    def single_ready_checks(self) -> Mapping[str, Check]:
+        """The checks of ``/readyz/NAME``.  A probe that was written for etcd must work on a reader too."""
+        return {**self._voter_checks, **self.ready_checks}
+
+    @property
     def cluster_version(self) -> str:
         """The version that all members support, as far as this one knows."""
         return str(self._member.applier.cluster_version.version)

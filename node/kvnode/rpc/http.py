@@ -268,6 +268,8 @@ class HttpServer:
         if checks is None or len(rest) > 1:
             return _not_found()
         if rest and rest[0]:
+            if group == "readyz":
+                checks = self._probes.single_ready_checks
             if rest[0] not in checks:
                 return _not_found()
             checks = {rest[0]: checks[rest[0]]}
