@@ -12,6 +12,7 @@ from kvnode.api.port import Call, Method, UnaryMethod
 from kvnode.apply.cluster_commands import member_message
 from kvnode.apply.errors import MemberNotFoundError
 from kvnode.config.urls import parse_url
+from kvnode.pb.readers_pb2 import ReaderAddRequest
 from kvnode.pb.rpc_pb2 import (
     Member,
     MemberAddRequest,
@@ -50,7 +51,7 @@ class ClusterService:
                 unary(MemberListRequest, self.list, access=Access.ANY_USER),
             ),
             UnaryMethod("/etcdserverpb.Cluster/MemberPromote", unary(MemberPromoteRequest, self.promote)),
-            UnaryMethod("/kvcluster.Readers/Add", unary(MemberAddRequest, self.add_reader)),
+            UnaryMethod("/kvcluster.Readers/Add", unary(ReaderAddRequest, self.add_reader)),
         )
 
     async def add(self, request: MemberAddRequest, call: Call) -> MemberAddResponse:
@@ -58,9 +59,10 @@ class ClusterService:
         record = await self._member.reconfiguration.add(_checked_urls(request.peerURLs), request.isLearner)
         return MemberAddResponse(member=member_message(record), members=self._members())
 
-    async def add_reader(self, request: MemberAddRequest, call: Call) -> MemberAddResponse:
+    async def add_reader(self, request: ReaderAddRequest, call: Call) -> MemberAddResponse:
         """Add a member that serves all requests, but never votes."""
-        record = await self._member.reconfiguration.add_reader(_checked_urls(request.peerURLs))
+        urls = _checked_urls(request.peerURLs)
+        record = await self._member.reconfiguration.add_reader(urls, skip_delay=request.skipDelay)
         return MemberAddResponse(member=member_message(record), members=self._members())
 
     async def remove(self, request: MemberRemoveRequest, call: Call) -> MemberRemoveResponse:

@@ -102,7 +102,7 @@ class Reconfiguration:
         answer = await self._on_leader("member_add", request)
         return _record(answer["member"])
 
-    async def add_reader(self, peer_urls: Sequence[str]) -> MemberRecord:
+    async def add_reader(self, peer_urls: Sequence[str], *, skip_delay: bool = False) -> MemberRecord:
         """Add a reader and return its record.  The first one raises the cluster's feature level.
 
         Raises:
@@ -115,7 +115,7 @@ class Reconfiguration:
             if refused := self._refusal(change):
                 raise refused
             has_data = self._state.applier.store.current_revision > FIRST_REVISION
-            await self._leveling.reach(READER_LEVEL, waits=has_data)
+            await self._leveling.reach(READER_LEVEL, waits=has_data and not skip_delay)
         # From this level on, no leader is so old that it would ignore "is_reader".
         request = {"peer_urls": list(peer_urls), "is_learner": True, "is_reader": True}
         return _record((await self._on_leader("member_add", request))["member"])
