@@ -80,7 +80,8 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
         raise StartError(
             "the members that --initial-cluster names have formed another cluster already"
             f" ({_hex(foreign)}; these flags make {cluster:x}): --initial-cluster or"
-            " --initial-cluster-token differs from theirs",
+            " --initial-cluster-token differs from theirs. To join them, add this member (member add) and"
+            " start it with --initial-cluster-state existing",
             exit_code=ExitCode.CONFIG,
         )
     for answer in answers:
