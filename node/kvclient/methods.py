@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
-from kvnode.pb import rpc_pb2
+from kvnode.pb import readers_pb2, rpc_pb2
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
@@ -54,7 +54,12 @@ MEMBER_LIST = _method(
     "Cluster", "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, is_read=True
 )
 MEMBER_ADD = _method("Cluster", "MemberAdd", rpc_pb2.MemberAddRequest, rpc_pb2.MemberAddResponse)
-READER_ADD = Method("/kvcluster.Readers/Add", MEMBER_ADD.serialize, MEMBER_ADD.deserialize, is_read=False)
+READER_ADD: Method[readers_pb2.ReaderAddRequest, rpc_pb2.MemberAddResponse] = Method(
+    "/kvcluster.Readers/Add",
+    readers_pb2.ReaderAddRequest.SerializeToString,
+    MEMBER_ADD.deserialize,
+    is_read=False,
+)
 MEMBER_REMOVE = _method("Cluster", "MemberRemove", rpc_pb2.MemberRemoveRequest, rpc_pb2.MemberRemoveResponse)
 MEMBER_UPDATE = _method("Cluster", "MemberUpdate", rpc_pb2.MemberUpdateRequest, rpc_pb2.MemberUpdateResponse)
 MEMBER_PROMOTE = _method(

@@ -5,11 +5,15 @@ from typing import TYPE_CHECKING
 import click
 
 from kvclient.cli.app import LazyGroup
-from kvclient.cli.session import session
+from kvclient.cli.session import CommandFailedError, session
 from kvclient.cli.values import HEX_ID
+from kvclient.client import Client
+from kvclient.errors import KvClientError
 from kvclient.output.printer import AnswerView
 
 if TYPE_CHECKING:
+    from kvnode.pb import rpc_pb2
+
     from kvclient.output.printer import AnyResponse
 
 __all__ = ["member"]
@@ -37,13 +41,20 @@ def list_members(consistency: str) -> None:
 )
 @click.option("--learner", is_flag=True, help="Add it as a learner: it receives all data but doesn't vote.")
 @click.option("--reader", is_flag=True, help="Add it as a reader: it serves all requests but never votes.")
-def add(name: str, peer_urls: str, learner: bool, reader: bool) -> None:
+@click.option(
+    "--skip-delay",
+    is_flag=True,
+    help="Add the first reader now, even if the members have not run for their --feature-level-delay yet.",
+)
+def add(name: str, peer_urls: str, learner: bool, reader: bool, skip_delay: bool) -> None:
     """Add a member, and print the settings to start it with."""
     urls = _urls(peer_urls)
     if learner and reader:
         raise click.UsageError("a member is either a --learner or a --reader")
+    if skip_delay and not reader:
+        raise click.UsageError("--skip-delay needs --reader")
     if reader:
-        response = session().run(lambda client: client.cluster.add_reader(urls))
+        response = session().run(lambda client: _add_reader(client, urls, skip_delay=skip_delay))
     else:
         response = session().run(lambda client: client.cluster.add_member(urls, is_learner=learner))
     session().printer().member_added(name, response)
@@ -75,6 +86,18 @@ def promote(member_id: int) -> None:
     """Promote a learner to a voting member."""
     response = session().run(lambda client: client.cluster.promote_member(member_id))
     _print_change(member_id, "promoted in", response)
+
+
+async def _add_reader(client: Client, urls: list[str], *, skip_delay: bool) -> "rpc_pb2.MemberAddResponse":
+    try:
+        return await client.cluster.add_reader(urls, skip_delay=skip_delay)
+    except KvClientError as error:
+        if "--feature-level-delay" not in error.text:
+            raise
+        raise CommandFailedError(
+            f"{error.text}\nAfter the first reader, no member can go back to version 0.1.0. "
+            "If none has to, repeat the command with --skip-delay."
+        ) from error
 
 
 def _print_change(member_id: int, what: str, response: "AnyResponse") -> None:
