@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kvnode.pb import rpc_pb2
+from kvnode.pb import readers_pb2, rpc_pb2
 from kvnode.status import StatusCode
 
 from kvclient import methods
@@ -12,9 +12,9 @@ from kvclient.errors import KvClientError
 __all__ = ["ClusterCalls", "role_of"]
 
 
-def role_of(member: rpc_pb2.Member, leader_id: int) -> str:
+def role_of(member: rpc_pb2.Member | rpc_pb2.StatusResponse, leader_id: int) -> str:
     """Return ``leader``, ``follower``, ``learner`` or ``reader``."""
-    if leader_id == member.ID:
+    if leader_id == (member.ID if isinstance(member, rpc_pb2.Member) else member.header.member_id):
         return "leader"
     return "reader" if member.isReader else "learner" if member.isLearner else "follower"
 
@@ -46,13 +46,15 @@ class ClusterCalls:
         return await self._connections.unary(methods.MEMBER_ADD, request, timeout_s=timeout_s)
 
     async def add_reader(
-        self, peer_urls: Sequence[str], *, timeout_s: float | None = None
+        self, peer_urls: Sequence[str], *, skip_delay: bool = False, timeout_s: float | None = None
     ) -> rpc_pb2.MemberAddResponse:
         """Add a reader that will be started at ``peer_urls``: it serves all requests, but never votes.
 
         The first reader raises the cluster's feature level, so members can't go back to version 0.1.0 then.
+        A cluster with data refuses it until all members have run for ``--feature-level-delay``, unless you
+        set ``skip_delay``.
         """
-        request = rpc_pb2.MemberAddRequest(peerURLs=peer_urls)
+        request = readers_pb2.ReaderAddRequest(peerURLs=peer_urls, skipDelay=skip_delay)
         try:
             return await self._connections.unary(methods.READER_ADD, request, timeout_s=timeout_s)
         except KvClientError as error:

@@ -27,7 +27,14 @@ def move_leader(member_id: int) -> None:
     """
 
     async def move(client: Client) -> None:
-        moved = await client.maintenance.move_leader(member_id)
+        try:
+            moved = await client.maintenance.move_leader(member_id)
+        except KvClientError as error:
+            if "bad leader transferee" in error.text:
+                for member in (await client.cluster.list_members(is_linearizable=False)).members:
+                    if member_id == member.ID and member.isReader:
+                        raise CommandFailedError(f"{error.text}: a reader never leads") from error
+            raise
         session().printer().leader_moved(moved.from_id, member_id, moved.response)
 
     session().run(move)

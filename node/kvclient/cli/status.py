@@ -1,5 +1,7 @@
 """status: the whole cluster at a glance."""
 
+from dataclasses import replace
+
 import click
 from kvnode.pb import rpc_pb2
 
@@ -31,7 +33,7 @@ def status() -> None:
         )
         members = [
             _state(member, answers.get(member.clientURLs[0] if member.clientURLs else ""))
-            for member in sorted(listed, key=lambda member: member.name)
+            for member in sorted(listed, key=lambda member: (not member.name, member.name))
         ]
         failure = ""
         try:
@@ -46,13 +48,24 @@ def status() -> None:
 
 
 def _state(member: rpc_pb2.Member, answer: rpc_pb2.StatusResponse | KvClientError | None) -> MemberState:
+    listed = MemberState(
+        id=member.ID,
+        name=member.name,
+        peer_urls=member.peerURLs,
+        is_learner=member.isLearner,
+        is_reader=member.isReader,
+        role="not started",
+    )
     if answer is None:
-        return MemberState(name=member.name, role="not started")
+        return listed
     endpoint = member.clientURLs[0]
     if isinstance(answer, KvClientError):
-        return MemberState(name=member.name, role="no answer", endpoint=endpoint)
-    return MemberState(
-        name=member.name,
+        return replace(listed, role="no answer", endpoint=endpoint)
+    if answer.header.member_id != member.ID:
+        other = f"another member answers there: {answer.header.member_id:x}"
+        return replace(listed, role="no answer", endpoint=endpoint, errors=[other])
+    return replace(
+        listed,
         role=role_of(member, answer.leader),
         endpoint=endpoint,
         version=answer.version,
@@ -63,10 +76,18 @@ def _state(member: rpc_pb2.Member, answer: rpc_pb2.StatusResponse | KvClientErro
 
 
 def _summary(members: list[MemberState], failure: str) -> str:
-    answering = sum(member.version != "" for member in members)
+    answering = _count_answering(members)
     count = f"{answering} of {len(members)} members answer"
+    if answering < len(members) and any(member.is_reader for member in members):
+        # Only this number tells how close the cluster is to losing its quorum.
+        voters = [member for member in members if not member.is_learner]
+        count += f" ({_count_answering(voters)} of {len(voters)} voters)"
     if failure:
         return f"The cluster can't serve requests; {count}."
     if answering < len(members) or any(member.errors for member in members):
         return f"The cluster serves requests, but needs attention; {count}."
     return f"The cluster is healthy; {count}."
+
+
+def _count_answering(members: list[MemberState]) -> int:
+    return sum(member.version != "" for member in members)

@@ -95,6 +95,7 @@ class Members:
             "name": member.name,
             "endpoint": endpoint or next(iter(member.clientURLs), ""),
             "is_learner": member.isLearner,
+            "is_reader": member.isReader,
         }
         if not member.clientURLs:
             return row | {"role": "not started"}
@@ -121,6 +122,10 @@ def health(rows: Sequence[Json], failure: str) -> Json:
     """Return a level (good, warning or bad), a title and one sentence.  ``failure`` is that of a read."""
     answering = sum(row["role"] not in _SILENT for row in rows)
     count = f"{answering} of {len(rows)} members answer." if len(rows) > 1 else "The only member answers."
+    voters = [row for row in rows if not row["is_learner"]]
+    answering_voters = sum(row["role"] not in _SILENT for row in voters)
+    if answering < len(rows) and any(row.get("is_reader") for row in rows):
+        count = f"{count[:-1]} ({answering_voters} of {len(voters)} voters)."
     if not answering:
         reason = failure or next((row["note"] for row in rows if "note" in row), "")
         return {"level": "bad", "title": "Unreachable", "text": reason}
@@ -130,8 +135,7 @@ def health(rows: Sequence[Json], failure: str) -> Json:
         return {"level": "bad", "title": title, "text": f"{count} A read failed: {failure.rstrip('.')}."}
     if any(row.get("alarms") for row in rows):
         return {"level": "bad", "title": "Alarm", "text": count}
-    voters = [row for row in rows if not row["is_learner"]]
-    if 2 * sum(row["role"] not in _SILENT for row in voters) <= len(voters):
+    if 2 * answering_voters <= len(voters):
         count += " The last read worked, so the others may be unreachable only from here."
     if answering < len(rows) or not has_leader:
         return {"level": "warning", "title": "Degraded", "text": count}

@@ -139,6 +139,10 @@ class FieldsPrinter(Printer):
             _field("DBSize", member.size_bytes)
             _field("RaftIndex", member.raft_index)
             _field("Errors", ", ".join(member.errors))
+            _field("ID", f"{member.id:x}")
+            _field("PeerURLs", ",".join(member.peer_urls))
+            _field("IsLearner", member.is_learner)
+            _field("IsReader", member.is_reader)
 
     def endpoint_health(self, reports: Sequence[EndpointHealth]) -> None:
         for report in reports:

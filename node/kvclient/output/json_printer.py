@@ -122,6 +122,10 @@ class JsonPrinter(MessagePrinter):
                 "dbSize": member.size_bytes,
                 "raftIndex": member.raft_index,
                 "errors": list(member.errors),
+                "id": f"{member.id:x}",
+                "peerURLs": list(member.peer_urls),
+                "isLearner": member.is_learner,
+                "isReader": member.is_reader,
             }
             for member in state.members
         ]

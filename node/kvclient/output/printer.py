@@ -72,7 +72,12 @@ class EndpointHealth:
 class MemberState:
     """One member, as ``status`` shows it."""
 
+    id: int
     name: str
+    """Empty until the member has started."""
+    peer_urls: Sequence[str]
+    is_learner: bool
+    is_reader: bool
     role: str
     """``leader``, ``follower``, ``learner`` or ``reader``; otherwise ``no answer`` or ``not started``."""
     endpoint: str = ""

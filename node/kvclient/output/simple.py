@@ -201,11 +201,14 @@ def member_row(member: rpc_pb2.Member) -> list[str]:
 
 
 def state_row(member: MemberState) -> list[str]:
-    """Return the columns of ``status``."""
+    """Return the columns of ``status``.  A member that has not started has only an ID and peer URLs."""
+    role = member.role
+    if member.is_learner and role not in ("learner", "reader"):
+        role += " (reader)" if member.is_reader else " (learner)"
     return [
-        member.name,
-        member.role,
-        member.endpoint,
+        member.name or f"{member.id:x}",
+        role,
+        member.endpoint or f"peer {' '.join(member.peer_urls)}",
         member.version,
         size(member.size_bytes) if member.size_bytes else "",
         str(member.raft_index or ""),

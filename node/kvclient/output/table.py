@@ -13,6 +13,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from kvclient.cluster import role_of
 from kvclient.output import stdout
 from kvclient.output.go_text import duration, quoted, size
 from kvclient.output.printer import (
@@ -121,7 +122,7 @@ class TablePrinter(Printer):
         self._table(columns, rows, least_important=("VERSION", "RAFT INDEX", "DB SIZE"))
 
     def endpoint_status(self, reports: Sequence[EndpointStatus]) -> None:
-        columns = (
+        columns = [
             "ENDPOINT",
             "ID",
             "VERSION",
@@ -138,9 +139,16 @@ class TablePrinter(Printer):
             "ERRORS",
             "DOWNGRADE TARGET VERSION",
             "DOWNGRADE ENABLED",
-        )
+        ]
         rows = [status_row(report) for report in reports]
-        self._table(columns, rows, least_important=_LEAST_IMPORTANT_OF_STATUS)
+        if self._fits_window and any(report.response.isReader for report in reports):
+            # etcdctl's two columns would call a reader a learner.  Only programs need them.
+            both = slice(columns.index("IS LEADER"), columns.index("IS LEARNER") + 1)
+            columns[both] = ["ROLE"]
+            for row, report in zip(rows, reports, strict=True):
+                row[both] = [role_of(report.response, report.response.leader)]
+        least_important = [name for name in _LEAST_IMPORTANT_OF_STATUS if name in columns]
+        self._table(columns, rows, least_important=least_important)
 
     def endpoint_health(self, reports: Sequence[EndpointHealth]) -> None:
         self._table(
@@ -309,7 +317,7 @@ _STYLES = {
 
 def _cell(column: str, value: str) -> Text:
     # Text, not markup, because a key may contain square brackets.
-    return Text(value, _STYLES.get((column, value), ""))
+    return Text(value, _STYLES.get((column, value.partition(" (")[0]), ""))
 
 
 def _kv_row(kv: kv_pb2.KeyValue) -> list[object]:

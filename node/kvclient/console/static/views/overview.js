@@ -31,6 +31,8 @@ function Quota({ member }) {
 }
 
 function Member({ member }) {
+  // A member without a status has a role such as "no answer", which doesn't tell whether it votes.
+  const kind = member.version === undefined && member.is_learner && (member.is_reader ? "reader" : "learner");
   const details = member.version === undefined
     ? html`<td colspan="3" class="faint note">${member.note}</td>`
     : html`
@@ -42,7 +44,7 @@ function Member({ member }) {
   return html`
     <tr>
       <td><b>${member.name || "unnamed"}</b> <span class="mono faint id">${member.id}</span></td>
-      <td><span class="badge ${ROLE_LEVELS[member.role] ?? ""}">${member.role}</span></td>
+      <td><span class="badge ${ROLE_LEVELS[member.role] ?? ""}">${member.role}${kind && ` (${kind})`}</span></td>
       <td class="mono">${member.endpoint}</td>
       ${details}
     </tr>`;
