@@ -73,6 +73,7 @@ NOT_RUN = {
 }
 #: Documents whose commands need other servers, and the tests that run them.
 RUN_ELSEWHERE = {
+    "docs/guides/readers.md": "tests/documents/test_readers_guide.py",
     "docs/guides/kubectl-kv.md": "tests/e2e/test_9_plugin.py",
     "docs/guides/move-from-a-running-etcd.md": "tests/kvclient/follow/test_guide.py",
     "docs/guides/from-etcd-and-back.md": "tests/etcd_files/test_instructions.py",
