@@ -7,6 +7,7 @@ from kvnode.mvcc.revision import parse_key
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read.range_read import execute_range
 from kvnode.storage.errors import StorageCorruptError
+from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine
 
 
@@ -127,6 +128,32 @@ def test_after_a_restart_a_step_deletes_only_what_is_left():
     before = store.operations.compacted
     store.compact_step(1)
     assert (store.operations.compacted - before, len(_revisions(machine))) == (1, left - 1)
+
+
+def test_only_records_that_exist_are_sought(monkeypatch):
+    """Seeking a deleted record passes all deletions after it.  An interrupted compaction leaves many."""
+    machine = _machine(["a", "b", "c"])
+    machine.compact(4)
+    for key in (b"a", b"b", b"c"):
+        machine.put(key)
+    saved = list(machine.applier.store.copy_index()[1])
+    machine.compact(7, finish=False)
+    machine.applier.store.compact_step(4)
+    assert _revisions(machine)[0] > 2
+    machine.reopen(saved)
+    sought, outlines_at = [], MemoryEngine.outlines_at
+
+    def recording(engine, keys):
+        sought.extend(parse_key(key) >> 26 for key in keys)
+        return outlines_at(engine, keys)
+
+    monkeypatch.setattr(MemoryEngine, "outlines_at", recording)
+    while machine.applier.store.compact_step(2):
+        pass
+    assert (sought, _revisions(machine)) == ([], [5, 6, 7])
+    machine.put(b"a")
+    machine.compact(8)
+    assert (sought, _revisions(machine)) == ([5], [6, 7, 8])
 
 
 def test_a_second_compaction_can_start_during_the_first():

@@ -185,6 +185,17 @@ def test_closing_waits_for_threads_that_use_the_engine(tmp_path: Path) -> None:
     assert len(contents(tmp_path / "db")) == 502
 
 
+def test_looking_up_records_to_delete_makes_leveldb_merge_no_tables(tmp_path: Path) -> None:
+    # Each start writes a table.  The second one spans the record of the first.
+    for number, keys in enumerate([[b"m"], [b"a", b"z"]]):
+        with closing(LevelDbEngine(tmp_path / "db", create=not number)) as engine:
+            for key in keys:
+                put(engine, key, b"value")
+    with closing(LevelDbEngine(tmp_path / "db", create=False)) as engine:
+        assert engine.outlines_at([b"m"] * 5000) == [(b"value", 5)] * 5000
+    assert "Compacting" not in (tmp_path / "db" / "LOG").read_text()
+
+
 def test_a_large_database_is_compacted_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leveldb, "_COMPACT_BYTES", 100_000)
     engine = LevelDbEngine(tmp_path / "db", SMALL, create=True)
@@ -369,6 +380,8 @@ def test_every_kind_of_read_reports_damage(database: tuple[Path, dict[bytes, byt
         list(engine.iterate(reverse=True))
     with pytest.raises(StorageCorruptError):
         [engine.get(key) for key in database[1]]
+    with pytest.raises(StorageCorruptError):
+        engine.outlines_at(sorted(database[1]))
     snapshot = engine.snapshot()
     with pytest.raises(StorageCorruptError):
         list(snapshot.iterate())

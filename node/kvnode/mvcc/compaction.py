@@ -64,6 +64,8 @@ class Compactor:
         self._awaited_revision = self.intact_revision
         #: Where the running compaction continues, as a packed revision, and where it began.
         self._cursor = self._start = max(0, self.compacted_revision) << MAIN_SHIFT
+        #: Whether an earlier process may have deleted records that the index still has.
+        self._is_resumed = self.compacted_revision < self.intact_revision
         #: See DROPPED_KEY.
         self.dropped_bytes = read_dropped_bytes(engine)
 
@@ -83,6 +85,7 @@ class Compactor:
         stop = revision_key(max(target, 0) + 1, 0)
         cursor: int | None = None
         seen = 0
+        passed: list[int] = []
         for db_key, record, size in self._engine.outlines(start, stop):
             if is_seal_key(db_key):
                 seen += 1
@@ -96,8 +99,10 @@ class Compactor:
             packed = parse_key(db_key)
             key = key_of_record(record)
             # A key's history is pruned at its first record.  Its other unreadable records skip ``_prune``.
-            if not index.retains(key, packed) or self._prune(batch, key) >= packed:
+            if not index.retains(key, packed) or self._prune(key, passed) >= packed:
                 self._drop(batch, packed, db_key, record, size)
+        if passed:
+            self._drop_passed(batch, sorted(passed))
         is_done = cursor is None
         if cursor is None:
             batch.put(COMPACTED_KEY, encode_mark(target))
@@ -108,6 +113,7 @@ class Compactor:
         self._cursor = cursor
         if is_done:
             self.compacted_revision = target
+            self._is_resumed = False
 
     def _choose_target(self, compact_revision: int) -> bool:
         """Raise ``intact_revision`` as far as holds allow.  Return whether there is work up to it."""
@@ -121,15 +127,23 @@ class Compactor:
             self.intact_revision = self._awaited_revision
         return self.compacted_revision < self.intact_revision
 
-    def _prune(self, batch: WriteBatch, key: bytes) -> int:
-        """Remove a key's unreadable versions from the index.  Return the newest of them, or 0."""
+    def _prune(self, key: bytes, passed: list[int]) -> int:
+        """Remove a key's unreadable versions from the index.  Return the newest of them, or 0.
+
+        Those before the start of the walk are added to ``passed``.
+        """
         unreadable = self._index.prune(key, self.intact_revision)
         for packed in unreadable:
             if packed >= self._start:
                 break  # the walk deletes these when it reaches them, or did so before a restart
-            db_key = key_of(packed)
-            self._drop(batch, packed, db_key, *self._engine.outline(db_key))
+            passed.append(packed)
         return unreadable[-1] if unreadable else 0
+
+    def _drop_passed(self, batch: WriteBatch, passed: list[int]) -> None:
+        engine, keys = self._engine, [key_of(packed) for packed in passed]
+        found = [engine.outline(key) for key in keys] if self._is_resumed else engine.outlines_at(keys)
+        for packed, db_key, (outline, size) in zip(passed, keys, found, strict=True):
+            self._drop(batch, packed, db_key, outline, size)
 
     def _drop(self, batch: WriteBatch, packed: int, db_key: bytes, outline: bytes, size: int) -> None:
         batch.delete_record(db_key, packed >> MAIN_SHIFT, outline, size)

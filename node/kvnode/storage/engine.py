@@ -152,6 +152,12 @@ class Engine(RevisionsView, Protocol):
     def outline(self, key: bytes) -> tuple[bytes, int]:
         """Return a record like ``outlines``, and its whole size; nothing and 0 if there is none."""
 
+    def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+        """Return the ``outline`` of records that are about to be deleted.
+
+        Sorted keys are the fastest.  A key without a record can take long.
+        """
+
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         """Return a call that reads the large values of the first keys into the kernel's cache.
 

@@ -12,6 +12,9 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
   files first.
 - Closing a database while another thread is inside it (plyvel releases the GIL there) frees memory in use.
   So ``close`` waits for such calls, and long ones are made in parts.
+- LevelDB merges a table as soon as some hundred ``get`` calls have searched it in vain.  A table with new
+  records and deletions of old ones spans all records between them, which are then rewritten too.  So
+  ``outlines_at`` seeks with an iterator, which LevelDB doesn't count.
 - With ``create_if_missing``, LevelDB creates a new database over the files of one whose CURRENT is missing.
   So creating and opening are separate here.
 """
@@ -295,10 +298,22 @@ class LevelDbEngine(LevelDbView):
                 yield key, record, len(record)
 
     def outline(self, key: bytes) -> tuple[bytes, int]:
-        record = self._stored(key)
-        if record is None:
-            return b"", 0
-        return without_value(record) if is_reference(key, record) else (record, len(record))
+        return _outline_of(key, self._stored(key) or b"")
+
+    def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+        found: list[tuple[bytes, int]] = []
+        with self._in_use:
+            raw = self._raw_iterator(verify_checksums=True, fill_cache=False)
+            try:
+                for key in keys:
+                    raw.seek(key)  # without a record, this passes all deletions that follow
+                    record: bytes = raw.value() if raw.valid() and raw.key() == key else b""
+                    found.append(_outline_of(key, record))
+            except plyvel.Error as error:
+                raise_for_read(self.path, error, self._in_use.on_damage)
+            finally:
+                raw.close()
+        return found
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
@@ -506,6 +521,10 @@ def _open(path: str, options: LevelDbOptions, *, create: bool) -> Any:
         if "does not exist" in str(error):
             raise StorageCorruptError(path, f"the database is missing: {error}") from error
         raise storage_error(path, error) from error
+
+
+def _outline_of(key: bytes, record: bytes) -> tuple[bytes, int]:
+    return without_value(record) if is_reference(key, record) else (record, len(record))
 
 
 def _number_of(log_name: str) -> int:

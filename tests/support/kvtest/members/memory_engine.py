@@ -234,6 +234,9 @@ class MemoryEngine(_View):
         record = self.get(key) or b""
         return record, len(record)
 
+    def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
+        return [self.outline(key) for key in keys]
+
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
 
