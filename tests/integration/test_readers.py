@@ -6,12 +6,14 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import datetime
 from pathlib import Path
 
+import grpc
 import pytest
 import pytest_asyncio
 from kvclient import KvClientError, NoSpaceError
 from kvclient.aio import Client
 from kvclient.methods import ALARM
 from kvnode.pb import rpc_pb2
+from kvnode.pb.health_pb2 import HealthCheckResponse
 from kvnode.server.errors import ExitCode
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
@@ -137,13 +139,19 @@ async def test_a_frozen_reader_delays_no_write(pair: ClusterProcesses, voter: Cl
 
 
 def test_a_reader_is_not_ready_while_its_leader_is_silent(pair: ClusterProcesses) -> None:
-    pair[0].pause()
-    try:
-        wait_until(lambda: "has no leader" in pair[1].http_get("/readyz")[1], what="the reader says why")
-        assert pair[1].http_get("/readyz?exclude=linearizable_read")[0] == 503
-        assert pair[1].http_get("/livez")[0] == 200
-    finally:
-        pair[0].resume()
+    with grpc.insecure_channel(pair[1].client_url.removeprefix("http://")) as channel:
+        watch = channel.unary_stream("/grpc.health.v1.Health/Watch", None, HealthCheckResponse.FromString)
+        statuses = (each.status for each in watch(b"", timeout=4 * TIMEOUT_S))
+        assert HealthCheckResponse.SERVING in statuses
+        pair[0].pause()
+        try:
+            wait_until(lambda: "has no leader" in pair[1].http_get("/readyz")[1], what="the reader says why")
+            assert pair[1].http_get("/readyz?exclude=linearizable_read")[0] == 503
+            assert pair[1].http_get("/livez")[0] == 200
+            assert next(statuses) == HealthCheckResponse.NOT_SERVING
+        finally:
+            pair[0].resume()
+        assert next(statuses) == HealthCheckResponse.SERVING
     pair[1].wait_ready()
 
 

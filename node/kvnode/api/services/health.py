@@ -13,6 +13,9 @@ from kvnode.status import StatusCode
 
 __all__ = ["HealthService"]
 
+#: How often a stream looks whether its reader has fallen behind or caught up.
+CHECK_S = 0.5
+
 
 class HealthService:
     """Knows only the service "", which stands for the whole server."""
@@ -36,14 +39,19 @@ class HealthService:
         return HealthCheckResponse(status=self._status())
 
     async def watch(self, call: StreamCall) -> None:
-        """Send the status once: it changes only when this member stops, and that ends the stream too."""
+        """Send the status and its changes.  A voter's changes only when it stops, which ends the stream."""
         async for payload in call:
             request = parse(HealthCheckRequest, payload)
             status = HealthCheckResponse.SERVICE_UNKNOWN if request.service else self._status()
             await call.write(HealthCheckResponse(status=status).SerializeToString())
+            while self._gate.member.state.is_reader and not request.service:
+                await asyncio.sleep(CHECK_S)
+                if status != (status := self._status()):
+                    await call.write(HealthCheckResponse(status=status).SerializeToString())
             await asyncio.Event().wait()
 
     def _status(self) -> HealthCheckResponse.ServingStatus.ValueType:
-        if self._gate.is_stopping:
+        member = self._gate.member
+        if self._gate.is_stopping or (member.state.is_reader and member.readers.problem):
             return HealthCheckResponse.NOT_SERVING
         return HealthCheckResponse.SERVING
