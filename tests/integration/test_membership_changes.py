@@ -7,6 +7,7 @@ import pytest
 from kvclient import LearnerNotReadyError, UnhealthyClusterError
 from kvclient.aio import Client
 from kvclient.errors import MemberNotFoundError
+from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.workload import check_kept, equal_hashes, eventually, writing
 
@@ -220,3 +221,19 @@ async def test_a_member_that_moved_is_found_at_its_new_peer_url(
     await asyncio.to_thread(moved.wait_serving)
     assert await id_of(moved) == moved_id
     await equal_hashes(trio)
+
+
+async def test_a_member_that_was_away_finds_a_leader_that_has_moved(slow_electors: ClusterProcesses) -> None:
+    leader = await asyncio.to_thread(slow_electors.leader)
+    moved, away = (member for member in slow_electors if member is not leader)
+    moved_id, url = await id_of(moved), f"http://127.0.0.1:{free_port()}"
+    away.kill()
+    async with Client(leader.client_url, timeout_s=30.0) as client:
+        await client.cluster.update_member(moved_id, [url])
+        moved.flags |= {"listen-peer-urls": url, "initial-advertise-peer-urls": url}
+        await asyncio.to_thread(moved.restart)
+        await asyncio.to_thread(moved.wait_serving)
+        await client.maintenance.move_leader(moved_id)
+    away.start()
+    await asyncio.to_thread(away.wait_serving)
+    await equal_hashes(slow_electors)

@@ -24,6 +24,7 @@ from kvnode.transport.frames import (
 from kvnode.transport.handshake import RefusedError, RefusedReason
 from kvnode.transport.listener import bind_peer_urls
 from kvnode.transport.peers import Peers, ask_cluster
+from kvtest.ports import free_port
 
 CLUSTER = 77
 WELCOME = frame(FrameType.WELCOME, FEATURE_LEVEL.to_bytes(4, "big"))
@@ -36,6 +37,7 @@ class Side:
         self.cluster_id = cluster_id
         self.member_id = member_id
         self.removed: set[int] = set()
+        self.elected_id = 0
         self.messages: list[Message] = []
         self.unreachable: list[int] = []
         self.was_removed = False
@@ -51,6 +53,9 @@ class Side:
 
     def is_removed(self, member_id: int) -> bool:
         return member_id in self.removed
+
+    def is_elected(self, member_id: int) -> bool:
+        return member_id == self.elected_id
 
     def step(self, message: Message) -> None:
         self.messages.append(message)
@@ -117,6 +122,24 @@ Pair = tuple[Side, Peers, Side, Peers, str]
 
 def heartbeat(from_id: int, to_id: int, context: bytes = b"") -> Heartbeat:
     return Heartbeat(MemberId(from_id), MemberId(to_id), 5, 9, context)
+
+
+async def test_only_an_elected_leader_is_looked_for_at_the_urls_that_it_names() -> None:
+    one, two = Side(1), Side(2)
+    peers_one, url_one = await listen(one)
+    peers_two, url_two = await listen(two)
+    peers_one._peer_urls = ("http://[no url", url_one)
+    peers_two.set_peer(1, [f"http://127.0.0.1:{free_port()}"])
+    peers_one.set_peer(2, [url_two])
+    await until(lambda: peers_one.connected(2))
+    peers_one.send([heartbeat(1, 2)])
+    await until(lambda: bool(two.messages))
+    assert not peers_two._links[1].claimed_urls
+    two.elected_id = 1
+    peers_one.send([heartbeat(1, 2)])
+    await until(lambda: peers_two.connected(1))
+    await peers_one.close()
+    await peers_two.close()
 
 
 async def test_messages_arrive_complete_and_in_order(pair: Pair) -> None:

@@ -43,6 +43,10 @@ class PeerSide:
     def is_removed(self, member_id: int) -> bool:
         return member_id in self.state.applier.membership.removed
 
+    def is_elected(self, member_id: int) -> bool:
+        node = self.consensus.node
+        return node.leader_id == member_id and len(node.conf_state.voters) > 1
+
     def step(self, message: Message) -> None:
         self.consensus.step(message)
 

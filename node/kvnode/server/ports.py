@@ -104,6 +104,9 @@ class PeerHandler(Protocol):
     def is_removed(self, member_id: int) -> bool:
         """Return whether the ID belonged to a member that was removed for good."""
 
+    def is_elected(self, member_id: int) -> bool:
+        """Return whether the member leads, and needed the votes of others for that."""
+
     def step(self, message: Message) -> None:
         """Handle a message."""
 

@@ -132,6 +132,8 @@ class PeerLink:
         self._stats = stats
         self._local_host = local_host
         self.urls = tuple(urls)
+        #: Further URLs to try until one attempt succeeds.
+        self.claimed_urls: tuple[str, ...] = ()
         #: The URL of the connection; without one, the URL that was tried last.
         self.url = self.urls[0]
         self.connected_since_s: float | None = None
@@ -223,7 +225,8 @@ class PeerLink:
         pause_s, attempt = RECONNECT_FIRST_S, 0
         was_connected = False
         while True:
-            url = self.url = self.urls[attempt % len(self.urls)]
+            urls = self.urls + self.claimed_urls
+            url = self.url = urls[attempt % len(urls)]
             attempt += 1
             try:
                 self._lost.clear()
@@ -249,6 +252,7 @@ class PeerLink:
                 was_connected = False
             else:
                 was_connected = True
+                self.claimed_urls = ()
                 self._connection = connection
                 self.connected_since_s = asyncio.get_running_loop().time()
                 pause_s = RECONNECT_FIRST_S

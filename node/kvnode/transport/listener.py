@@ -19,7 +19,7 @@ from kvnode.net.tls_log import log_rejected
 from kvnode.net.tls_names import names_of
 from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
 from kvnode.net.tls_stream import TlsStream
-from kvnode.raft.messages import InstallSnapshot
+from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.server.ports import PeerHandler
 from kvnode.status import KvError, StatusCode
 from kvnode.transport.codec import MessageError, decode_message
@@ -166,7 +166,10 @@ class _Chunks:
 
 
 class PeerListener:
-    """Serves the peer URLs of one member; ``on_caller`` gets the HELLO of each that connects."""
+    """Serves the peer URLs of one member; ``on_caller`` gets the HELLO of each that connects.
+
+    ``on_heartbeat`` gets the HELLO of the connection that a heartbeat has come through.
+    """
 
     def __init__(
         self,
@@ -174,7 +177,9 @@ class PeerListener:
         tls: TlsConfig | None,
         on_caller: Callable[[Hello], None],
         twins: Twins | None = None,
+        on_heartbeat: Callable[[Hello], None] | None = None,
     ) -> None:
+        self._on_heartbeat = on_heartbeat
         self._twins = twins
         self._handler = handler
         self._on_caller = on_caller
@@ -381,6 +386,8 @@ class PeerListener:
             self._hang_up_on(hello.from_id)
             return
         self._handler.step(message)
+        if type(message) is Heartbeat and self._on_heartbeat is not None:
+            self._on_heartbeat(hello)
 
     def _hang_up_on(self, member_id: int) -> None:
         """Close the connections of a removed member.  It learns of its removal when it connects again."""

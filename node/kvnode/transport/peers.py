@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import TlsConfig
+from kvnode.config.urls import parse_url
 from kvnode.net.tls import ReloadingClientContext, admits_certificates_of, client_context
 from kvnode.raft.messages import (
     AppendEntriesResponse,
@@ -83,7 +84,7 @@ class Peers:
         self._links: dict[int, PeerLink] = {}
         self._process_id = 1 + secrets.randbits(63)
         self._twins = Twins(self._hello(0).signature, self._link_to, self._context, local_host)
-        self._listener = PeerListener(handler, tls, self._called, self._twins)
+        self._listener = PeerListener(handler, tls, self._called, self._twins, self._heard_leader)
         #: The addresses of callers without a link, and the IDs of those with one; the oldest first.
         self._callers: dict[int, tuple[str, ...]] = {}
         self._linked_callers: dict[int, None] = {}
@@ -192,6 +193,21 @@ class Peers:
             if len(self._callers) > MAX_CALLERS:
                 del self._callers[next(iter(self._callers))]
 
+    def _heard_leader(self, hello: Hello) -> None:
+        """Look for an unreachable leader at the URLs that it names itself.
+
+        It may have moved while this member was away.  The change is in the log, but the leader sends entries
+        only to members that answer.  Other callers aren't trusted, because they may be twins: a twin gets no
+        votes, so it can lead only as a cluster's single voter.
+        """
+        link = self._links.get(hello.from_id)
+        if link is None or link.is_connected:
+            return
+        urls = tuple(url for url in hello.peer_urls if url not in link.urls and _is_valid(url))
+        if urls != link.claimed_urls and self._handler.is_elected(hello.from_id):
+            link.claimed_urls = urls
+            link.connect_now.set()
+
     def _link_to_caller(self, member_id: int) -> PeerLink | None:
         """Connect to a member that joined while this one was away, and is known only from its HELLO."""
         urls = self._callers.pop(member_id, None)
@@ -269,6 +285,14 @@ class Peers:
         log.warning("peer %x refused this member: %s", member_id, error.detail)
         if error.reason is RefusedReason.MEMBER_REMOVED:
             self._handler.removed_by_peer()
+
+
+def _is_valid(url: str) -> bool:
+    try:
+        parse_url(url)
+    except ValueError:
+        return False
+    return True
 
 
 def _write(connection: PeerConnection, stats: PeerStats, kind: FrameType, body: bytes) -> None:
