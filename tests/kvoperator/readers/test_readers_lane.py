@@ -130,6 +130,22 @@ async def test_readers_get_only_an_image_that_works_and_restart_one_at_a_time() 
     assert world.readers.joins == 4
 
 
+async def test_readers_that_lag_briefly_during_a_rollout_still_restart_one_at_a_time() -> None:
+    world = await started(replicas=1)
+    world.change_spec({"config": {"electionTimeoutMilliseconds": 2000}})
+    world.readers.lagging |= {f"{READERS}-0", f"{READERS}-1"}  # as when the voters have no leader
+    back_s = world.now_s + 20
+
+    def is_done() -> bool:
+        if world.now_s >= back_s:
+            world.readers.lagging.clear()
+        staying = (pod["metadata"] for pod in world.readers.pods(world))
+        assert any(one["uid"] in world.readers.disks and "deletionTimestamp" not in one for one in staying)
+        return world.is_settled() and world.readers.joins == 4
+
+    await until(world, is_done)
+
+
 async def test_readers_stay_reachable_through_changes_of_tls() -> None:
     world = await started(TlsWorld, replicas=1)
     for tls in ({"managed": True, "overlapSeconds": 5}, own_secrets(world, "own"), None):

@@ -94,9 +94,11 @@ class SimulatedReaders:
         (before,) = pod["status"].get("containerStatuses") or [{"state": {}}]
         running = before["state"].get("running") or {"startedAt": to_timestamp(world.now_s)}
         state = {"terminated": {"exitCode": exit_code}} if exit_code else {"running": running}
+        ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": to_timestamp(world.now_s)}
+        same = (one for one in pod["status"].get("conditions", ()) if one["status"] == ready["status"])
         status = {
             "phase": "Running",
-            "conditions": [{"type": "Ready", "status": str(is_ready)}],
+            "conditions": [next(same, ready)],
             "containerStatuses": [{"name": names.CONTAINER, "state": state}],
         }
         world.kube.update(PODS, pod, lambda one: one.update(status=status))
@@ -143,7 +145,9 @@ class SimulatedReaders:
 
 
 def _is_ready(pod: Manifest) -> bool:
-    return {"type": "Ready", "status": "True"} in pod["status"].get("conditions", ())
+    return any(
+        (one["type"], one["status"]) == ("Ready", "True") for one in pod["status"].get("conditions", ())
+    )
 
 
 def _is_selected(world: "World", service: str, pod: Manifest) -> bool:

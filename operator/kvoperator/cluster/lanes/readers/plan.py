@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from kvoperator.cluster.lanes import single_pod
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.plan.changes import Change, change_of
-from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.origin import is_copy
 from kvoperator.cluster.plan.repair import fault_of
 from kvoperator.manifests.images import is_first_version, node_image, with_image
@@ -215,9 +215,15 @@ class Readers:
         ):
             return "it doesn't join"
         has_template = self._template_annotation(names.ANNOTATION_SPEC_HASH) == self._hash
-        if has_template and self.is_outdated(pod) and (not pod.is_ready or self._may_restart(pod)):
-            return "its settings have changed"
-        return ""
+        if not has_template or not self.is_outdated(pod):
+            return ""
+        is_due = self._may_restart(pod) if pod.is_ready else not self._may_return(pod)
+        return "its settings have changed" if is_due else ""
+
+    def _may_return(self, pod: ObservedPod) -> bool:
+        """All readers lag while the voters have no leader. Replacing them then would cost each a new copy."""
+        since_s = pod.unready_since_s
+        return pod.is_running and since_s is not None and self.context.now_s - since_s < START_S
 
     def _may_restart(self, pod: ObservedPod) -> bool:
         """Readers that serve restart one at a time, the last one first, and after the voters."""
@@ -236,6 +242,8 @@ class Readers:
             since_s = from_timestamp(shown.last_transition) if shown and shown.status == "False" else now_s
         elif pod.is_terminating:
             return not pod.is_node_lost
+        elif self._may_return(pod):
+            return True
         else:
             since_s = pod.created_s
         return not self.is_serving(ordinal) and now_s - since_s < self.context.spec.progress_deadline_s
