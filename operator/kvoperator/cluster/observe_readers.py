@@ -8,6 +8,7 @@ from kvoperator.clients.objects import pod_from
 from kvoperator.model import names
 from kvoperator.model.observed import ChildKind, Observed, ObservedReaders
 from kvoperator.model.readers import (
+    ANNOTATION_ADDED_AT,
     ANNOTATION_REFUSAL,
     MAX_READERS,
     everyone_labels,
@@ -15,6 +16,7 @@ from kvoperator.model.readers import (
     reader_selector,
     workload_name,
 )
+from kvoperator.model.status import from_timestamp
 
 __all__ = ["observe_readers"]
 
@@ -44,14 +46,13 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
         elif pod is not None:
             foreign_pod = pod_name
     pods = filter(None, (pod_from(stem, one, now_s) for one in by_name.values()))
+    notes = {pod_name: one["metadata"].get("annotations") or {} for pod_name, one in by_name.items()}
     return ObservedReaders(
         workload=workload,
         foreign_pod=foreign_pod,
         pods={one.ordinal: replace(one, is_selected=one.name not in unlabelled) for one in pods},
-        refusals={
-            pod_name: (one["metadata"].get("annotations") or {}).get(ANNOTATION_REFUSAL, "")
-            for pod_name, one in by_name.items()
-        },
+        refusals={pod_name: one.get(ANNOTATION_REFUSAL, "") for pod_name, one in notes.items()},
+        added_s={pod_name: from_timestamp(one.get(ANNOTATION_ADDED_AT)) for pod_name, one in notes.items()},
     )
 
 

@@ -254,6 +254,8 @@ class ObservedReaders:
     pods: Mapping[int, ObservedPod] = field(default_factory=dict)
     refusals: Mapping[str, str] = field(default_factory=dict)
     """Why the members have refused to add a reader, by the name of its pod."""
+    added_s: Mapping[str, float] = field(default_factory=dict)
+    """When a reader was added, by the name of its pod; 0 if the pod didn't have to wait."""
     foreign_pod: str = ""
     """A pod that has a reader's name, but is none."""
 

@@ -12,6 +12,7 @@ from kvoperator.model import names
 from kvoperator.model.reading import Reader, SpecError
 
 __all__ = [
+    "ANNOTATION_ADDED_AT",
     "ANNOTATION_REFUSAL",
     "MAX_READERS",
     "ReadersCondition",
@@ -29,6 +30,8 @@ __all__ = [
 MAX_READERS: Final = 16
 ANNOTATION_REFUSAL: Final = f"{names.GROUP}/refusal"
 """On a reader's pod: why the members refuse to add it."""
+ANNOTATION_ADDED_AT: Final = f"{names.GROUP}/added-at"
+"""On a reader's pod that had to wait for its member: when its time to catch up began."""
 
 
 class ReadersCondition(StrEnum):

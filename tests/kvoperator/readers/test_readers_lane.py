@@ -209,8 +209,14 @@ async def test_the_status_says_until_when_and_why_the_first_reader_waits() -> No
     (message,) = messages
     assert any(f"at about {to_timestamp(end_s + late_s)}, " in message for late_s in (0, 60))
     assert "when all voters have run for 15 minutes" in message
-    world.readers.refusal = None
+
+    world.now_s, world.readers.refusal = end_s, None
+    world.readers.lagging.add(f"{READERS}-0")
+    await until(world, lambda: world.now_s > end_s + 10)
+    assert world.condition("Ready")["message"].endswith("catching up")
+    world.readers.lagging.clear()
     await as_specified(world)
+    assert not any(one["type"] == "Warning" for one in world.kube.all(EVENTS, NAMESPACE))
 
 
 async def test_a_reader_that_does_not_catch_up_points_to_the_namespaces_policy() -> None:

@@ -18,10 +18,11 @@ from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
-from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.errors import KubeRefusedError, MemberRefusedError, MemberTooOldError
 from kvoperator.model.inspection import CertificateReason
-from kvoperator.model.readers import ANNOTATION_REFUSAL, ReadersCondition, reader_host
+from kvoperator.model.readers import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL, ReadersCondition, reader_host
+from kvoperator.model.status import to_timestamp
 
 __all__ = ["LANE"]
 
@@ -90,8 +91,12 @@ async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Ev
         events = [Event(reason="ReaderAdded", message=f"added {action.pod_name} ({member_id:x}) as a reader")]
     except (MemberRefusedError, MemberTooOldError) as error:
         refusal = refusal_text(error, context.now_s, before)
-    if refusal != before:
-        patch = {"metadata": {"annotations": {ANNOTATION_REFUSAL: refusal or None}}}
+    notes = {ANNOTATION_REFUSAL: refusal or None} if refusal != before else {}
+    (pod,) = (one for one in observed.readers.pods.values() if one.name == action.pod_name)
+    if not refusal and context.now_s - pod.created_s >= START_S:
+        notes[ANNOTATION_ADDED_AT] = to_timestamp(context.now_s)
+    if notes:
+        patch = {"metadata": {"annotations": notes}}
         await tools.cache.patch(PODS, observed.namespace, action.pod_name, patch, uid=action.pod_uid)
     return events
 

@@ -245,7 +245,7 @@ class Readers:
         elif self._may_return(pod):
             return True
         else:
-            since_s = pod.created_s
+            since_s = max(pod.created_s, self.context.observed.readers.added_s.get(pod.name, 0))
         return not self.is_serving(ordinal) and now_s - since_s < self.context.spec.progress_deadline_s
 
     def _url(self, ordinal: int, *, has_tls: bool) -> str:
