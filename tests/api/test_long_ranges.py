@@ -296,7 +296,7 @@ async def test_a_range_begins_again_if_the_store_is_replaced(
     )
     assert await served.client.kv("KV/Range", EVERYTHING) == before
     assert reads[0] is not reads[-1]
-    assert not old.held
+    assert not old.compactor.held
     assert not new.held
 
 
