@@ -1,6 +1,7 @@
 """Compares KeyIndex with plain dictionaries."""
 
 import tracemalloc
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -65,6 +66,24 @@ def test_the_index_can_read_every_revision(history, bounds):
     newest = _inside(states[max(states)], *bounds)
     assert [(key, index.latest(key)) for key, _ in index.versions(*bounds)] == newest
     assert index.count(*bounds) == len(newest)
+
+
+@given(HISTORIES, RANGES, st.integers(1, 3), st.booleans())
+def test_slices_add_up_to_the_range(history, bounds, limit, reverse):
+    def walk(take):
+        (start, stop), found = bounds, []
+        while True:
+            some, last = take(start, stop, limit=limit, reverse=reverse)
+            assert len(some) <= limit
+            found += some
+            if last is None:
+                return found[::-1] if reverse else found
+            start, stop = (start, last) if reverse else (last + b"\0", stop)
+
+    index, states, _ = _replay(history)
+    for revision, live in states.items():
+        assert walk(partial(index.slice_at, revision=revision)) == _inside(live, *bounds)
+    assert walk(index.slice) == _inside(states[max(states)], *bounds)
 
 
 @given(HISTORIES, RANGES)

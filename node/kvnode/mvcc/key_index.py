@@ -22,7 +22,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
 from heapq import merge
 from itertools import repeat
-from typing import Final, TypeAlias
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedList
 
@@ -40,6 +41,9 @@ Flip: TypeAlias = tuple[int, bytes, int]
 
 #: Some (key, version) of a range, and the last key that was checked, or None at the end of the range.
 Slice: TypeAlias = tuple[list[tuple[bytes, int]], bytes | None]
+
+#: (key, version).  With its exact type, compiled code would take each apart and build it again.
+_Item: TypeAlias = tuple[Any, ...]
 
 #: Where a history's revisions begin.
 _FIRST: Final = 2
@@ -202,7 +206,13 @@ class KeyIndex:
 
     def slice(self, start: bytes, stop: bytes | None, limit: int, *, reverse: bool = False) -> Slice:
         """Return the first live keys of the range, like ``slice_at``."""
-        return _take(self.versions(start, stop, reverse=reverse), limit)
+        items, last = _take(self._live.items(start, stop, reverse=reverse), limit)
+        histories = self._histories
+        for at in range(len(items)):
+            entry = histories.get(items[at][0])
+            if entry is not None:
+                items[at] = (items[at][0], entry[-1])
+        return items, last
 
     def count(self, start: bytes, stop: bytes | None) -> int:
         """Return the number of live keys in the range, without walking it."""
@@ -219,8 +229,11 @@ class KeyIndex:
         self, start: bytes, stop: bytes | None, revision: int, limit: int, *, reverse: bool = False
     ) -> Slice:
         """Check the first ``limit`` keys, or fewer long ones.  Return those live at ``revision``."""
-        items, last = _take(self._items(start, stop, reverse), limit)
-        return [(key, found) for key, packed in items if (found := self._at(key, packed, revision))], last
+        items, last = _take(self._live.items(start, stop, reverse=reverse), limit)
+        if dead := _take(self._dead_items(start, stop, reverse), limit)[0]:
+            # If one of the two was cut short, the same limits cut this at its end, or earlier.
+            items, last = _take(sorted(items + dead, key=itemgetter(0), reverse=reverse), limit)
+        return [(item[0], found) for item in items if (found := self._at(item[0], item[1], revision))], last
 
     def versions_at(
         self, start: bytes, stop: bytes | None, revision: int, *, reverse: bool = False
@@ -476,10 +489,11 @@ class KeyIndex:
     def _items(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, int]]:
         """Yield all keys of the range, including deleted ones, each with the packed revision in its block."""
         items = self._live.items(start, stop, reverse=reverse)
-        if not self._dead:
-            return items
+        return merge(items, self._dead_items(start, stop, reverse), reverse=reverse) if self._dead else items
+
+    def _dead_items(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, int]]:
         dead = self._dead.irange(start, stop, inclusive=(True, False), reverse=reverse)
-        return merge(items, zip(dead, repeat(NO_REVISION)), reverse=reverse)
+        return zip(dead, repeat(NO_REVISION))
 
     def _at(self, key: bytes, packed: int, revision: int) -> int:
         """Return the version of a key at ``revision``; ``packed`` is the one in its block."""
@@ -500,14 +514,15 @@ class KeyIndex:
             self._histories[key] = [*entry, packed]
 
 
-def _take(items: Iterable[tuple[bytes, int]], limit: int) -> Slice:
-    taken: list[tuple[bytes, int]] = []
+def _take(items: Iterable[_Item], limit: int) -> tuple[list[_Item], bytes | None]:
+    taken: list[_Item] = []
     size_bytes = 0
     for item in items:
         taken.append(item)
-        size_bytes += len(item[0])
+        key: bytes = item[0]
+        size_bytes += len(key)
         if len(taken) == limit or size_bytes >= STEP_KEY_BYTES:
-            return taken, item[0]
+            return taken, key
     return taken, None
 
 

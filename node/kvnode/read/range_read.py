@@ -227,7 +227,7 @@ class RangeRead:
 
     def _add(self, versions: list[KeyVersion]) -> Steps[None]:
         """Add pairs to the response."""
-        numbers = [packed for _, packed in versions]
+        numbers = list(map(itemgetter(1), versions))
         at = 0
         while at < len(versions) and self.size_bytes <= self._room_bytes:
             if self._must_pause(self.expected_bytes):
@@ -343,7 +343,7 @@ def _filtered(store: Store, request: RangeRequest, versions: list[KeyVersion]) -
 
 
 def _bytes_of(versions: list[KeyVersion]) -> int:
-    return sum([_ROW_BYTES + len(key) for key, _ in versions])
+    return _ROW_BYTES * len(versions) + sum(map(len, map(itemgetter(0), versions)))
 
 
 def _choose(view: View, request: RangeRequest) -> int:
