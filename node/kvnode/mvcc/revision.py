@@ -19,6 +19,7 @@ __all__ = [
     "REVISIONS_END",
     "is_tombstone",
     "key_of",
+    "keys_of",
     "pack",
     "parse_key",
 ]
@@ -34,6 +35,10 @@ NO_REVISION: Final = 0
 #: The first database key after all revisions.
 REVISIONS_END: Final = bytes((REVISION_PREFIX[0] + 1,))
 
+#: The last byte of a main revision, and what follows it in the keys of the first changes of a transaction.
+_LAST_BYTES: Final = [bytes((number,)) for number in range(256)]
+_ENDINGS: Final = [revision_key(0, number >> 1, bool(number & 1))[9:] for number in range(256)]
+
 
 def pack(main: int, sub: int, is_deletion: bool = False) -> int:
     """Return the packed revision."""
@@ -48,6 +53,20 @@ def is_tombstone(packed: int) -> bool:
 def key_of(packed: int) -> bytes:
     """Return the database key of the change's record."""
     return revision_key(packed >> MAIN_SHIFT, packed >> 1 & _SUB_MASK, bool(packed & 1))
+
+
+def keys_of(versions: list[int]) -> list[bytes]:
+    """``key_of`` for many.  Neighbours share the beginning of their keys, which saves most of the time."""
+    keys: list[bytes] = []
+    beginning, known = b"", -1
+    for packed in versions:
+        main, rest = packed >> MAIN_SHIFT, packed & (2 * MAX_SUB + 1)
+        if main >> 8 == known and rest < 256:
+            keys.append(b"%b%b%b" % (beginning, _LAST_BYTES[main & 255], _ENDINGS[rest]))
+        else:
+            keys.append(key_of(packed))
+            beginning, known = keys[-1][:8], main >> 8
+    return keys
 
 
 def parse_key(key: bytes) -> int:
