@@ -141,7 +141,7 @@ async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[M
                 figures = {name: await _median_s(read, 7) * 1e3 for name, read in reads.items()}
                 order = random.Random(6).sample(range(count), count)
                 await closed_loop([client], KV + "Put", put_shuffled, clients=16, total=count, timeout_s=3600)
-                for name in ("one_answer_ms", "undecoded_stream_ms"):
+                for name in reads:
                     figures[f"shuffled_{name}"] = await _median_s(reads[name], 7) * 1e3
                 yield count, figures
 

@@ -55,7 +55,7 @@ class Sizes:
     objects: tuple[int, ...] = (50_000,)
     kubelets: tuple[int, ...] = (10_000,)
     lists: tuple[int, ...] = (20_000,)
-    listed_keys: tuple[int, ...] = (30_000, 900_000)
+    listed_keys: tuple[int, ...] = (30_000, 150_000, 900_000)
     pods: tuple[int, ...] = (2_000,)
     #: When to report on a steady load, counted from its start.
     steady_s: tuple[int, ...] = (10, 20, 30)
