@@ -1,15 +1,21 @@
 """RangeStream returns the same as Range, in pieces."""
 
 import asyncio
+import sys
+from contextlib import closing
 
 import grpc
 import pytest
 from grpc import aio
+from kvnode.api.server import Services
 from kvnode.base.scheduler import this_scheduler
+from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.read import range_read
 from kvnode.read.range_read import RangeRead, execute_range
 from kvnode.status import KvError
+from kvtest.hunts.request_maker import Request
+from kvtest.members.called_services import Call
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.members.reading import before_each_step
 from kvtest.members.served_member import DEADLINE_S, ServedMember, serve
@@ -224,3 +230,31 @@ async def test_a_stream_at_an_old_revision_passes_newer_keys_in_steps(slices: li
         parts = await pieces(served, pb.RangeRequest(**EVERYTHING, revision=revision))  # type: ignore[arg-type]
     assert [pair.key for pair in merged(parts).kvs] == [b"a", b"z"]
     assert len(slices) >= 22
+
+
+async def test_a_stalled_stream_keeps_no_replaced_store_and_goes_on_with_the_new_one() -> None:
+    stalled, resumed = asyncio.Event(), asyncio.Event()
+
+    class Stalling(Call):
+        async def write(self, payload: bytes, shared: bytes = b"") -> None:
+            await super().write(payload, shared)
+            stalled.set()
+            await resumed.wait()
+
+    member = LocalMember()
+    async with serve(member) as served, asyncio.timeout(DEADLINE_S):
+        await fill(served, 30)
+        request = pb.RangeRequest(key=b"\0", range_end=b"\0")
+        before = await served.client.kv("KV/Range", request)
+        old = member.applier.store = Store(member.applier.engine)
+        references = sys.getrefcount(old)
+        call = Stalling(Request("/etcdserverpb.KV/RangeStream", [request.SerializeToString()]), {})
+        with closing(Services(member)) as services:
+            [method] = (each for each in services.methods if each.path.endswith("/RangeStream"))
+            streaming = asyncio.ensure_future(method.handler(call))
+            await stalled.wait()
+            assert sys.getrefcount(old) == references
+            old.replacement = member.applier.store = Store(member.applier.engine)
+            resumed.set()
+            await streaming
+    assert merged([pb.RangeStreamResponse.FromString(each).range_response for each in call.answers]) == before

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvnode.mvcc.records import encode_record
-from kvnode.storage.errors import StorageCorruptError
+from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key, seal_key
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.values import LARGE_BYTES, VALUES
@@ -45,10 +45,42 @@ def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: i
                 keys.sort()
             view, room_bytes = chance.choice([engine, snapshot]), chance.choice([0, 50_000, NO_LIMIT])
             expected = [engine.get(key) or b"" for key in keys]
+            engine.locate(sorted(chance.sample(KEYS, chance.choice([0, 0, 100]))))
             assert view.sizes(keys) == list(map(len, expected))
             while sum(map(len, expected[:-1])) > room_bytes:
                 expected.pop()
             assert view.get_many(keys, room_bytes, len(keys)) == expected
+
+
+def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: LevelDbEngine) -> None:
+    key, record = next((key, record) for key in KEYS if len(record := engine.get(key) or b"") > 7000)
+    with closing(engine.snapshot()) as older:
+        engine.locate(KEYS)
+        assert key in engine._values.located
+        batch = engine.batch()
+        batch.delete_record(key, 2, *engine.outline(key))
+        engine.write(batch)
+        with closing(engine.snapshot()) as newer:
+            for view, expected in (engine, b""), (newer, b""), (older, record):
+                assert view.sizes([key]) == [len(expected)]
+                assert view.get_many([key], NO_LIMIT, 1) == [expected]
+
+
+def test_a_closed_view_reads_no_located_record(engine: LevelDbEngine) -> None:
+    engine.locate(KEYS)
+    for view in engine.snapshot(), engine:
+        view.close()
+        with pytest.raises(StorageClosedError):
+            view.get_many([min(engine._values.located)], NO_LIMIT, 1)
+
+
+def test_few_records_stay_located(engine: LevelDbEngine) -> None:
+    engine.locate(KEYS)
+    engine.get_many(KEYS, NO_LIMIT, len(KEYS))
+    assert not engine._values.located
+    engine._values.located.update((b"%d" % number, b"") for number in range(40_000))
+    engine.locate(KEYS)
+    assert set(engine._values.located) < set(KEYS)
 
 
 def test_a_damaged_value_among_its_neighbours_is_reported(engine: LevelDbEngine) -> None:

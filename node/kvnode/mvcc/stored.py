@@ -17,18 +17,45 @@ from kvnode.mvcc.records import (
     key_of_record,
     varint,
 )
-from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of
+from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of, keys_of
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import EVENTS, encode_repeated
 from kvnode.storage.engine import Engine
 from kvnode.storage.values import LARGE_BYTES
 
-__all__ = ["Batches", "Records", "StoredEvents", "StoredPairs"]
+__all__ = ["LOCATED_RECORDS", "Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate"]
 
 #: A step of ``measure`` looks up this many records, which takes about a millisecond.
 STEP_RECORDS: Final = 100
 #: Reading a record takes at least as long as copying this many bytes.
 _LEAST_RECORD_BYTES: Final = 512
+#: A list looks this many records ahead; see ``locate``.  Not ``Final``, so that tests can have few.
+LOCATED_RECORDS = 32_768
+#: A step of ``locate`` sorts or looks up this many records.
+_STEP_SORTED: Final = 4096
+_STEP_LOCATED: Final = 512
+#: Records are scattered if their revisions are further apart than this on average.
+_NEAR_REVISIONS: Final = 6
+
+
+def is_scattered(versions: Sequence[int]) -> bool:
+    """Whether these records were written at such different times that each needs its own look-up."""
+    return (max(versions) - min(versions)) >> MAIN_SHIFT > _NEAR_REVISIONS * len(versions)
+
+
+def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
+    """Find the large values that a list will need, in order of revision.
+
+    Few keys in a row are scattered over the database, but many thousands lie close enough for a scan.
+    """
+    ordered = array("q")
+    for at in range(0, len(versions), _STEP_SORTED):
+        ordered.extend(sorted(versions[at : at + _STEP_SORTED]))
+        yield None
+    ordered = array("q", sorted(ordered))  # only merges the runs
+    for at in range(0, len(ordered), _STEP_LOCATED):
+        yield None
+        engine.locate(keys_of(ordered[at : at + _STEP_LOCATED].tolist()))
 
 
 class Records:
@@ -56,11 +83,11 @@ class Records:
         return self.sizes([packed])[0]
 
     def sizes(self, versions: Sequence[int]) -> list[int]:
-        return self._view.sizes([key_of(packed) for packed in versions])
+        return self._view.sizes(keys_of(list(versions)))
 
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
         """Like ``Store.records``; raise ``CompactedError`` if one was gone before."""
-        records = self._view.get_many([key_of(packed) for packed in versions], room_bytes, blocking_reads)
+        records = self._view.get_many(keys_of(versions), room_bytes, blocking_reads)
         if not all(records):
             raise CompactedError
         return records
@@ -94,20 +121,34 @@ class StoredPairs:
     def __init__(self, tag: bytes) -> None:
         self._tag = tag
         self.versions = array("q")
+        #: Whether to use ``locate``, which needs some memory, and finds only large values.
+        self.looks_ahead = False
         self._size_bytes = 0
 
     def __len__(self) -> int:
         return self._size_bytes
 
     def measure(self, records: Records) -> Steps[None]:
-        for at in range(0, len(self.versions), STEP_RECORDS):
-            self._size_bytes += sum(map(_field_bytes, records.sizes(self.versions[at : at + STEP_RECORDS])))
-            yield None
+        # Backwards, so that the first records stay located for ``read``.
+        for first in reversed(range(0, len(self.versions), LOCATED_RECORDS)):
+            yield from self._locate(records, first)
+            end = min(first + LOCATED_RECORDS, len(self.versions))
+            for at in range(first, end, STEP_RECORDS):
+                sizes = records.sizes(self.versions[at : min(at + STEP_RECORDS, end)])
+                self._size_bytes += sum(map(_field_bytes, sizes))
+                yield None
+
+    def _locate(self, records: Records, first: int) -> Steps[None]:
+        if self.looks_ahead and is_scattered(self.versions[first : first + STEP_RECORDS]):
+            yield from locate(records.engine, self.versions[first : first + LOCATED_RECORDS])
 
     def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Callable[[], object]]:
-        """Yield fields of about ``room_bytes()`` at a time, and prefetches for a thread."""
-        batches, at = Batches(), 0
+        """Yield fields of about ``room_bytes()`` at a time, empty ones to pause, and prefetches."""
+        batches, at, located = Batches(), 0, LOCATED_RECORDS
         while at < len(self.versions):
+            if at >= located:
+                yield from (b"" for _ in self._locate(records, at))
+                located = at + LOCATED_RECORDS
             batch = batches.read(records, self.versions, at, room_bytes())
             at += len(batch)
             fields = encode_repeated(self._tag, batch)

@@ -158,6 +158,12 @@ class Engine(RevisionsView, Protocol):
         Sorted keys are the fastest.  A key without a record can take long.
         """
 
+    def locate(self, keys: list[bytes]) -> None:
+        """Look up where the large values of these sorted revisions are, if that is faster now than later.
+
+        This serves ``sizes`` and the next ``get_many`` of each key, also those of snapshots.
+        """
+
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         """Return a call that reads the large values of the first keys into the kernel's cache.
 

@@ -100,6 +100,11 @@ STATE_OPTIONS: Final = LevelDbOptions(
 
 #: Records in one prefetch.  Looking them up blocks the event loop.
 _PREFETCH_RECORDS: Final = 64
+#: Scanning this many bytes of a table takes less time than a ``get``.
+_SCANNED_BYTES: Final = 1000
+#: ``locate`` keeps at most this many references, of at most this size.  With usual keys, they take 10 MiB.
+_LOCATED_RECORDS: Final = 40_000
+_LOCATED_RECORD_BYTES: Final = 300
 #: Values that one write moves from a nearly empty file into LevelDB.
 _MOVED_VALUES: Final = 16
 
@@ -314,6 +319,20 @@ class LevelDbEngine(LevelDbView):
             finally:
                 raw.close()
         return found
+
+    def locate(self, keys: list[bytes]) -> None:
+        # Revisions don't tell how far apart records are, because those between them may be compacted.
+        room_bytes = len(keys) * _SCANNED_BYTES
+        with self._in_use:
+            if not keys or self._db.approximate_size(keys[0], keys[-1]) > room_bytes:
+                return
+        located, records = self._values.located, [b""] * len(keys)
+        if len(located) + len(keys) > _LOCATED_RECORDS:
+            located.clear()  # of lists that were given up, or of too many at once
+        self._add_neighbours(keys, records, room_bytes, True)
+        for key, record in zip(keys, records, strict=True):
+            if is_reference(key, record) and len(record) <= _LOCATED_RECORD_BYTES:
+                located[key] = record
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]

@@ -120,67 +120,78 @@ class LevelDbView:
 
     def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
         """See ``RevisionsView``; only the thread that closes the engine may call this."""
-        near = self._neighbours(keys, room_bytes)
-        records: list[bytes] = []
+        located = self._located()
+        records = [located.pop(key, b"") for key in keys] if located else [b""] * len(keys)
+        self._add_neighbours(keys, records, room_bytes)
         references: list[int] = []
-        for key in keys:
-            record = near.get(key) or self._stored(key) or b""
+        for at in range(len(keys)):
+            key, record = keys[at], records[at]
+            if not record:
+                record = records[at] = self._stored(key) or b""
             if is_reference(key, record):
-                references.append(len(records))
+                references.append(at)
                 room_bytes -= whole_size(record)
             else:
                 room_bytes -= len(record)
-            records.append(record)
             if room_bytes < 0:
+                del records[at + 1 :]
                 break
-        cached = self._reader.with_cached_values([records[at] for at in references])
-        for at in references:
-            record = cached.get(records[at]) or self._with_value(
-                self._reader, records[at], at < blocking_reads
-            )
-            if not record:
+        for at in self._reader.add_cached_values(records, references):
+            records[at] = self._with_value(self._reader, records[at], at < blocking_reads)
+            if not records[at]:
                 return records[:at]
-            records[at] = record
         return records
 
     def sizes(self, keys: list[bytes]) -> list[int]:
         """See ``RevisionsView``; only the thread that closes the engine may call this."""
-        near = self._neighbours(keys, _PORTION_BYTES)
+        located = self._located()
+        records = [located.get(key, b"") for key in keys]
+        self._add_neighbours(keys, records, _PORTION_BYTES)
         sizes: list[int] = []
-        for key in keys:
-            record = near.get(key) or self._stored(key) or b""
+        for key, near in zip(keys, records, strict=True):
+            record = near or self._stored(key) or b""
             sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
 
-    def _neighbours(self, keys: list[bytes], room_bytes: int) -> dict[bytes, bytes]:
-        """Return the stored records of those revisions that lie close together, up to about ``room_bytes``.
+    def _located(self) -> dict[bytes, bytes]:
+        """Return what ``locate`` has found.  A closed view gets nothing, so that its reads fail."""
+        return {} if self._in_use.is_closed else self._values.located
+
+    def _add_neighbours(
+        self, keys: list[bytes], records: list[bytes], room_bytes: int, is_dense: bool = False
+    ) -> None:
+        """Fill in the empty records of revisions that lie close together, up to about ``room_bytes``.
 
         A ``get`` searches a table and verifies a whole block for each record.  A scan does that once for all
-        records in the block, and takes a sixth of the time.
+        records in the block, and takes a sixth of the time.  ``is_dense`` says that little lies between the
+        records, even if their revisions are far apart.
         """
-        ordered = sorted(keys)
-        found: dict[bytes, bytes] = {}
+        most_passed = 4 * _PASSED_RECORDS if is_dense else _PASSED_RECORDS
+        order = [at for at in range(len(keys)) if not records[at]]
+        order.sort(key=keys.__getitem__)
         scan: Any = None
         at = 0
         try:
-            while at + _RUN_RECORDS <= len(ordered) and room_bytes >= 0:
-                first, wanted = at, ordered[at]
-                mains = split_revision_key(ordered[at + _RUN_RECORDS - 1])[0] - split_revision_key(wanted)[0]
-                if mains <= _RUN_RECORDS * _PASSED_RECORDS:
+            while at + _RUN_RECORDS <= len(order) and room_bytes >= 0:
+                first, wanted, ahead = at, keys[order[at]], keys[order[at + _RUN_RECORDS - 1]]
+                mains = split_revision_key(ahead)[0] - split_revision_key(wanted)[0]
+                if is_dense or mains <= _RUN_RECORDS * _PASSED_RECORDS:
                     if scan is None:
                         scan = self._iterator(verify_checksums=True, fill_cache=False)
                     scan.seek(wanted)
                     passed = 0
-                    for key, record in scan:
+                    for pair in scan:
+                        key: bytes = pair[0]
+                        record: bytes = pair[1]
                         room_bytes -= len(record)
                         passed += 1
                         if key == wanted:
-                            found[wanted] = record
+                            records[order[at]] = record
                             at += 1
-                            if at == len(ordered):
+                            if at == len(order):
                                 break
-                            wanted, passed = ordered[at], 0
-                        if passed > _PASSED_RECORDS or room_bytes < 0:
+                            wanted, passed = keys[order[at]], 0
+                        if passed > most_passed or room_bytes < 0:
                             break
                 if at < first + _RUN_RECORDS:
                     at += 4 * _RUN_RECORDS  # scattered revisions must not pay for many attempts
@@ -189,7 +200,6 @@ class LevelDbView:
         finally:
             if scan is not None:
                 scan.close()
-        return found
 
     def _stored(self, key: bytes) -> bytes | None:
         """Return a record as it is stored, perhaps with a reference in place of its value."""
@@ -312,6 +322,9 @@ class LevelDbSnapshot(LevelDbView):
     def __init__(self, path: str, snapshot: Any, in_use: InUse, values: ValueFiles, reading: Reading) -> None:
         super().__init__(path, snapshot, in_use, values, reading)
         self._snapshot = snapshot
+
+    def _located(self) -> dict[bytes, bytes]:
+        return {} if self._snapshot is None else super()._located()
 
     def references(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records in a range that refer to a value elsewhere."""

@@ -35,7 +35,7 @@ from functools import partial
 from io import FileIO
 from pathlib import Path
 from time import perf_counter
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import google_crc32c
 from google.protobuf.message import DecodeError
@@ -72,7 +72,15 @@ _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})")
 #: value.
 _REFERENCE: Final = struct.Struct(">BQQIII")
 _REFERENCE_BYTES: Final = _REFERENCE.size
+#: Where its fields begin.  Compiled, ``_uint32`` reads them in a fraction of the time of ``struct``.
+_NUMBER_AT: Final = 1
+_OFFSET_AT: Final = 9
+_SIZE_AT: Final = 17
+_CRC_AT: Final = 21
+_PLACE_AT: Final = 25
 _REVISION_KEY_BYTES: Final = 17
+#: One system call reads neighbouring values up to about this size, which fits into the processor's cache.
+_RUN_BYTES: Final = 64 << 10
 #: To find a value in its entry, search for its first bytes.  Give up after this many wrong places.
 _PROBE_BYTES: Final = 32
 _MAX_TRIES: Final = 8
@@ -101,6 +109,8 @@ _PREFETCH_S: Final = 0.01
 _NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
 #: FALLOC_FL_KEEP_SIZE and FALLOC_FL_PUNCH_HOLE.
 _PUNCH_HOLE: Final = 1 | 2
+
+_crc32c: Final = google_crc32c.value
 
 
 class Location(NamedTuple):
@@ -160,6 +170,8 @@ class ValueFiles:
         #: The files in order, and the key of each one's first reference.
         self._order: list[ValueFile] = []
         self._first_keys: list[bytes] = []
+        #: References by key that a list will soon need; see ``Engine.locate``.  None of them is deleted.
+        self.located: dict[bytes, bytes] = {}
         self._has_unsynced = False
         #: Numbers the readings and deletions, to tell which came first.
         self._numbers = itertools.count(1)
@@ -388,6 +400,7 @@ class ValueFiles:
         number = next(self._numbers)
         for file in files:
             file.is_checked, file.deleted_at = False, number
+            self.located.clear()
         return number
 
     def take_unchecked(self) -> list[ValueFile]:
@@ -499,43 +512,59 @@ class ValueReader:
         at += _REFERENCE_BYTES
         return b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
 
-    def with_cached_values(self, records: list[bytes]) -> dict[bytes, bytes]:
-        """Like ``with_value`` for many records.  Neighbours in a file are read with one system call.
+    def add_cached_values(self, records: list[bytes], references: list[int]) -> list[int]:
+        """Do ``with_value`` in place at these positions.  Neighbours in a file share a system call.
 
-        The result lacks values that are damaged, not cached, or in a file that is not open yet.
+        Return the positions of the values that are damaged, not cached, or in a file that is not open yet.
         """
-        places: list[tuple[int, int, int, int, int, bytes]] = []
-        for record in records:
-            _, number, offset, size, crc, at = _REFERENCE.unpack_from(record)
-            places.append((number, offset, size, crc, at + _REFERENCE_BYTES, record))
-        places.sort()
-        whole: dict[bytes, bytes] = {}
+        left: list[int] = []
+        descriptors: dict[int, int] = {}
+        buffer = memoryview(b"")
         end = 0
-        while end < len(places):
-            first = end
-            number, start = places[first][0], places[first][1]
-            stop = start
-            while end < len(places) and places[end][0] == number and places[end][1] <= stop + _BLOCK_BYTES:
-                stop = places[end][1] + places[end][2]
+        while end < len(references):
+            first, record = end, records[references[end]]
+            number, start = _number_in(record), _offset_in(record)
+            stop = start + _size_in(record)
+            end += 1
+            while end < len(references) and stop - start < _RUN_BYTES:
+                record = records[references[end]]
+                offset = _offset_in(record)
+                if not stop <= offset <= stop + _BLOCK_BYTES or _number_in(record) != number:
+                    break
+                stop = offset + _size_in(record)
                 end += 1
-            file = self._open.get(number)
-            if file is None or not self._can_avoid_waiting:
+            if stop - start > len(buffer):
+                buffer = memoryview(bytearray(stop - start))
+            descriptor, data = descriptors.get(number), buffer[: stop - start]
+            if descriptor is None and number in self._open and self._can_avoid_waiting:
+                descriptor = descriptors[number] = self._open[number].fileno()
+            if descriptor is None or not self._fill(descriptor, data, start):
+                left += references[first:end]
                 continue
-            data = self._read_cached(file.fileno(), stop - start, start)
-            for _, offset, size, crc, at, record in places[first:end]:
-                value = data[offset - start : offset - start + size]
-                if len(value) == size and google_crc32c.value(value) == crc:
-                    whole[record] = b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
-        return whole
+            for each in range(first, end):
+                position = references[each]
+                record = records[position]
+                offset = _offset_in(record) - start
+                value = (data if end - first == 1 else data[offset : offset + _size_in(record)]).tobytes()
+                if _crc32c(value) == _uint32(record, _CRC_AT):
+                    at = _REFERENCE_BYTES + _uint32(record, _PLACE_AT)
+                    records[position] = b"%b%b%b" % (record[_REFERENCE_BYTES:at], value, record[at:])
+                else:
+                    left.append(position)
+        return left
 
     def _read_cached(self, descriptor: int, size: int, offset: int) -> bytes:
         buffer = bytearray(size)
+        return bytes(buffer) if self._fill(descriptor, buffer, offset) else b""
+
+    def _fill(self, descriptor: int, buffer: Any, offset: int) -> bool:
+        """Read from the kernel's cache.  Return whether that had enough for the whole buffer."""
         try:
-            return bytes(buffer) if os.preadv(descriptor, [buffer], offset, _NO_WAIT) == size else b""
+            return os.preadv(descriptor, [buffer], offset, _NO_WAIT) == len(buffer)
         except OSError as error:
             # Some file systems don't know the flag.  The read that waits will report any other error.
             self._can_avoid_waiting = error.errno == errno.EAGAIN
-            return b""
+            return False
 
     def close(self) -> None:
         """Close the files.  They are opened again when needed."""
@@ -557,8 +586,7 @@ def is_reference(key: bytes, record: bytes) -> bool:
 
 def whole_size(record: bytes) -> int:
     """Return the size that a record has with its value in place of the reference."""
-    size: int = _REFERENCE.unpack_from(record)[3]
-    return len(record) - _REFERENCE_BYTES + size
+    return len(record) - _REFERENCE_BYTES + _size_in(record)
 
 
 def without_value(record: bytes) -> tuple[bytes, int]:
@@ -569,6 +597,22 @@ def without_value(record: bytes) -> tuple[bytes, int]:
     # each byte.
     field = at - 1 - (size.bit_length() + 6) // 7
     return record[_REFERENCE_BYTES:field] + record[at:], len(record) - _REFERENCE_BYTES + size
+
+
+def _number_in(reference: bytes) -> int:
+    return _uint32(reference, _NUMBER_AT) * 2**32 + _uint32(reference, _NUMBER_AT + 4)
+
+
+def _offset_in(reference: bytes) -> int:
+    return _uint32(reference, _OFFSET_AT) * 2**32 + _uint32(reference, _OFFSET_AT + 4)
+
+
+def _size_in(reference: bytes) -> int:
+    return _uint32(reference, _SIZE_AT)
+
+
+def _uint32(data: bytes, at: int) -> int:
+    return ((data[at] * 256 + data[at + 1]) * 256 + data[at + 2]) * 256 + data[at + 3]
 
 
 def _with_reference(record: bytes, value: bytes, at: int, number: int, offset: int) -> bytes:

@@ -150,6 +150,7 @@ class LongRanges:
         read, memory = reading.read, self._member.memory
         self._charge(queue, reading, read.held_bytes)
         if isinstance(read, RangeRead) and (memory.is_tight or _is_faster_from_disk(read, reading.call)):
+            read.stored.looks_ahead = not memory.is_tight
             read.leave_on_disk()
             self._charge(queue, reading, read.held_bytes)
         # Small readings go on even if clients that don't read have filled the account.

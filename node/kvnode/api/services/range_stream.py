@@ -8,7 +8,8 @@ stream, because its client may be slow.  Once its records are deleted, it ends w
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+import sys
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvnode.api.gate import Gate
 from kvnode.api.port import RpcError, StreamCall
@@ -17,11 +18,14 @@ from kvnode.apply.checks import check_range
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError
 from kvnode.base.scheduler import this_scheduler
+from kvnode.base.steps import Steps
+from kvnode.mvcc import stored
 from kvnode.mvcc.view import View
 from kvnode.mvcc.wire import encode_ending, stream_prefix
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import RangeRead, has_filter
 from kvnode.status import StatusCode
+from kvnode.storage.values import LARGE_BYTES
 
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
@@ -32,6 +36,8 @@ __all__ = ["RangeStreams"]
 FIRST_PIECE = 10
 #: Only this many streams read at a time, because each holds megabytes until it has a piece to send.
 READERS = 16
+
+ResultT = TypeVar("ResultT")
 
 
 class RangeStreams:
@@ -56,15 +62,14 @@ class RangeStreams:
             _check(request)
             if not request.serializable:
                 await self._gate.confirm_linearizable()
-            applier = self._member.applier
             caller = self._gate.reader(call)
             if caller is not None:
-                applier.permissions.check_range(caller, request)
+                self._member.applier.permissions.check_range(caller, request)
             await self._answer(request, call, caller)
             return
 
     async def _answer(self, request: RangeRequest, call: StreamCall, caller: Caller | None) -> None:
-        view, target_bytes = View(self._member.applier.store), self._member.config.max_request_bytes
+        cursor, target_bytes = _Cursor(self._member, request), self._member.config.max_request_bytes
         fields: list[bytes] = []
 
         async def write(before: bytes = b"", after: bytes = b"") -> None:
@@ -76,48 +81,88 @@ class RangeStreams:
             fields.clear()
             await call.write(stream_prefix(len(response)), response)
 
-        rest = RangeRequest(
-            key=request.key,
-            range_end=request.range_end or request.key + b"\0",
-            revision=request.revision,
-            keys_only=request.keys_only,
-            count_only=True,
-        )
-        read = RangeRead(view, rest)
         async with self._readers:
-            await self._finish(read)
-        count, rest.count_only = read.count, False
+            count = await self._finish(cursor.count())
         has_more = not request.count_only and 0 < request.limit < count
-        left = 0 if request.count_only else request.limit if has_more else count
+        cursor.left = 0 if request.count_only else request.limit if has_more else count
         wanted = FIRST_PIECE
-        while left:
+        while cursor.left:
             if fields:
                 wanted = _adjusted(wanted, sum(map(len, fields)), target_bytes)
                 await write()
-            rest.limit = min(wanted, left)
-            # ``wanted`` is estimated from earlier pairs.  The next may be far larger, so limit the bytes.
-            read = RangeRead(view, rest, 2 * target_bytes, left)
             async with self._readers:
                 await self._gate.answer_line.wait(call)
                 self._answers.add(self._piece_bytes)
                 try:
-                    await self._finish(read)
+                    # ``wanted`` is estimated from earlier pairs.  The next may be far larger.
+                    fields = await self._finish(cursor.piece(wanted, 2 * target_bytes))
                 finally:
                     self._answers.add(-self._piece_bytes)
-            assert read.stored.versions, "the range has fewer keys than were counted"
-            left -= len(read.stored.versions)
-            fields, rest.key = read.fields, read.last_key + b"\0"
         # Only the last piece has a header, ``more`` and ``count``.
-        await write(self._gate.encoded_header(view.revision), encode_ending(has_more, count))
+        await write(self._gate.encoded_header(cursor.revision), encode_ending(has_more, count))
 
-    async def _finish(self, read: RangeRead) -> None:
+    async def _finish(self, steps: Steps[ResultT]) -> ResultT:
         scheduler = this_scheduler()
-        await scheduler.pause()
-        for prefetch in read.steps():
+        while True:
+            await scheduler.pause()
+            try:
+                prefetch = next(steps)
+            except StopIteration as done:
+                return cast(ResultT, done.value)
             if prefetch:
                 async with self._prefetching:
                     await asyncio.to_thread(prefetch)
-            await scheduler.pause()
+
+
+class _Cursor:
+    """Where a stream is.  It keeps no view, or a stalled client would keep a replaced store in memory."""
+
+    def __init__(self, member: MemberPort, request: RangeRequest) -> None:
+        self._member = member
+        view = View(member.applier.store)
+        self.revision, self._compact_revision = view.revision, view.compact_revision
+        self._rest = RangeRequest(
+            key=request.key,
+            range_end=request.range_end or request.key + b"\0",
+            revision=request.revision,
+            keys_only=request.keys_only,
+        )
+        #: How many pairs are still to be read, and how many of them were looked at ahead.
+        self.left = self._ahead = 0
+        #: Whether the last piece had large values from all over the database.
+        self._is_scattered = False
+
+    def count(self) -> Steps[int]:
+        """Return how many keys the range has."""
+        read = self._begin(0)
+        yield from read.steps()
+        return read.count
+
+    def piece(self, pairs: int, room_bytes: int) -> Steps[list[bytes]]:
+        """Return the next pairs as fields.  Stop after the one that takes them above ``room_bytes``."""
+        if self._is_scattered and self._ahead < pairs < self.left:
+            self._ahead = min(self.left, stored.LOCATED_RECORDS)
+            read = self._begin(self._ahead)
+            read.leave_on_disk()
+            yield from read.steps()
+            yield from stored.locate(read.view.check().engine, read.stored.versions)
+        read = self._begin(min(pairs, self.left), room_bytes)
+        yield from read.steps()
+        versions = read.stored.versions
+        assert versions, "the range has fewer keys than were counted"
+        self.left, self._ahead = self.left - len(versions), max(self._ahead - len(versions), 0)
+        self._rest.key = read.last_key + b"\0"
+        is_large = read.pair_bytes >= LARGE_BYTES and not self._rest.keys_only
+        self._is_scattered = is_large and stored.is_scattered(versions)
+        return read.fields
+
+    def _begin(self, pairs: int, room_bytes: int = sys.maxsize) -> RangeRead:
+        """Return a reading of the next pairs.  With 0, it only counts."""
+        view = View(self._member.applier.store)
+        view.revision = view.oldest_revision = self.revision
+        view.compact_revision = self._compact_revision
+        self._rest.limit, self._rest.count_only = pairs, not pairs
+        return RangeRead(view, self._rest, room_bytes, self.left if pairs else None)
 
 
 def _check(request: RangeRequest) -> None:

@@ -237,6 +237,9 @@ class MemoryEngine(_View):
     def outlines_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
         return [self.outline(key) for key in keys]
 
+    def locate(self, keys: list[bytes]) -> None:
+        """Do nothing, because no value is outside its record."""
+
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
 
