@@ -29,7 +29,7 @@ from kvnode.mvcc.records import (
     parse_record,
     value_offset,
 )
-from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, key_of, pack, parse_key
+from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, key_of, keys_of, pack, parse_key
 from kvnode.mvcc.rolling import RollingHash
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.raft.types import Index, Term
@@ -174,7 +174,12 @@ class Store:
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
         """Return the first of these records without caching them; see ``RevisionsView.get_many``."""
         young, old = self._young, self._old
-        known = [young.get(packed) or old.get(packed) for packed in versions]
+        # Compiled, a loop over ``versions`` would make a new integer for each look-up.
+        known = list(map(young.get, versions, map(old.get, versions)))
+        if not any(known):
+            found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
+            if all(found):
+                return found
         missing = [key_of(versions[at]) for at in range(len(versions)) if known[at] is None]
         stored = self.engine.get_many(missing, room_bytes, blocking_reads) if missing else []
         stored.reverse()
