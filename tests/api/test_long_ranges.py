@@ -297,7 +297,7 @@ async def test_a_range_begins_again_if_the_store_is_replaced(
     assert await served.client.kv("KV/Range", EVERYTHING) == before
     assert reads[0] is not reads[-1]
     assert not old.compactor.held
-    assert not new.held
+    assert not new.compactor.held
 
 
 async def test_a_txn_may_read_all_data_once_but_not_many_times(
