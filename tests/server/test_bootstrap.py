@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import InitialClusterState
-from kvnode.config.urls import parse_urls
+from kvnode.config.urls import parse_initial_cluster, parse_urls
 from kvnode.server.cluster import bootstrap
 from kvnode.server.cluster.bootstrap import begin
 from kvnode.server.cluster.ids import added_member_id, cluster_id, founding_member_ids
@@ -116,6 +116,28 @@ async def test_a_joining_member_that_has_already_joined_has_lost_its_disk(change
     with pytest.raises(StartError) as caught:
         await begin(config(InitialClusterState.EXISTING), asking({"http://127.0.0.1:2": answer(**changes)}))
     assert caught.value.exit_code == ExitCode.LOST
+
+
+async def test_a_reader_that_has_lost_its_disk_is_not_told_to_become_a_voter():
+    listed = {"id": 77, "name": "m1", "peer_urls": list(URLS["m1"]), "is_reader": True}
+    answers = {"http://127.0.0.1:2": answer(members=[listed])}
+    with pytest.raises(StartError, match="add it again with --reader"):
+        await begin(config(InitialClusterState.EXISTING), asking(answers))
+
+
+async def test_only_a_joining_member_accepts_others_without_a_name():
+    printed = parse_initial_cluster("=http://127.0.0.1:3,m1=http://127.0.0.1:1,m2=http://127.0.0.1:2")
+    ask = asking({"http://127.0.0.1:2": answer()})
+    assert (await begin(config(InitialClusterState.EXISTING, printed), ask)).member_id == IDS["m1"]
+    with pytest.raises(StartError, match=r"no name for http://127\.0\.0\.1:3"):
+        await begin(config(InitialClusterState.NEW, printed), ask)
+
+
+async def test_a_member_that_would_found_another_cluster_is_told_how_to_join():
+    other = answer(cluster_id=5, leader=IDS["m2"], started=[IDS["m2"], IDS["m3"]])
+    answers = dict.fromkeys(("http://127.0.0.1:2", "http://127.0.0.1:3"), other)
+    with pytest.raises(StartError, match="start it with --initial-cluster-state existing"):
+        await begin(config(InitialClusterState.NEW), asking(answers))
 
 
 async def test_a_joining_member_uses_the_most_recent_answer():

@@ -146,6 +146,8 @@ def parse_advertised_urls(text: str) -> tuple[str, ...]:
 def parse_initial_cluster(text: str) -> dict[str, tuple[str, ...]]:
     """Read ``name=url,name=url``; a name may come several times, each time with another URL.
 
+    A name may be empty: ``member add`` prints ``=url`` for other members that have not started yet.
+
     Raises:
         ValueError: Names the part that is wrong.
     """
@@ -155,7 +157,7 @@ def parse_initial_cluster(text: str) -> dict[str, tuple[str, ...]]:
         if not item:
             continue
         name, separator, url = item.partition("=")
-        if not separator or not name or not url:
+        if not separator or not url:
             raise ValueError(f"{item!r}: expected name=url")
         try:
             parse_url(url)

@@ -68,6 +68,12 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
     Raises:
         StartError: The flags are wrong, or the cluster already knows this member: its disk was lost.
     """
+    if nameless := config.initial_cluster.get(""):
+        raise StartError(
+            f"--initial-cluster has no name for {nameless[0]}, but each member of a new cluster needs one."
+            " To join a running cluster, use --initial-cluster-state existing",
+            exit_code=ExitCode.CONFIG,
+        )
     await _check_own_urls(config)
     ids = founding_member_ids(config.initial_cluster, config.initial_cluster_token)
     own = ids[config.name]
@@ -126,7 +132,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
                 if own_urls & normalized(fields["peer_urls"]):
                     member, cluster = int(fields["id"]), int(answer["cluster_id"])
                     if fields["name"] or member in (int(m) for m in answer["started"]):
-                        raise _lost(config, member, cluster)
+                        raise _lost(config, member, cluster, is_reader=fields.get("is_reader", False))
                     return NewMember(cluster, member, None)
         problem = (
             f"none of the {len(answers)} members that answer lists {', '.join(sorted(own_urls))}"
@@ -272,11 +278,11 @@ async def _ask_all(urls: Iterable[str], ask: AskCluster, timeout_s: float) -> li
     return [answer for answer in answers if answer is not None]
 
 
-def _lost(config: NodeConfig, member: int, cluster: int) -> StartError:
+def _lost(config: NodeConfig, member: int, cluster: int, *, is_reader: bool = False) -> StartError:
     return StartError(
         f"the data directory {config.data_dir} is empty, but cluster {cluster:x} knows this member as"
         f" {member:x}, which has already joined: its disk was lost; remove {member:x} from the cluster"
-        " and add it again",
+        f" and add it again{' with --reader' if is_reader else ''}",
         exit_code=ExitCode.LOST,
     )
 
