@@ -303,11 +303,14 @@ async def test_one_change_makes_no_watch_of_a_stream_slow(
     stream, count = served.watch(), 40
     for _ in range(count):
         await stream.create(b"a")
-    refused: list[object] = []
-    monkeypatch.setattr(served.member.hub, "_keep_pending", lambda watcher, *_: refused.append(watcher))
-    await served.put(b"a", bytes(100_000))  # together more than the transport takes at once
+    hub = served.member.hub
+    # Together, the responses are more than the transport takes at once.
+    putting = asyncio.create_task(served.put(b"a", bytes(100_000)))
+    while not putting.done():
+        assert hub.slow_count == 0
+        await asyncio.sleep(0)
+    await putting
     assert [(await stream.next()).watch_id for _ in range(count)] == list(range(count))
-    assert not refused
 
 
 async def test_clients_that_do_not_read_share_a_limit_and_lose_nothing() -> None:
