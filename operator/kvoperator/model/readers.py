@@ -15,6 +15,7 @@ __all__ = [
     "ANNOTATION_ADDED_AT",
     "ANNOTATION_REFUSAL",
     "MAX_READERS",
+    "ROLE",
     "ReadersCondition",
     "ReadersReason",
     "everyone_labels",
@@ -28,6 +29,8 @@ __all__ = [
 ]
 
 MAX_READERS: Final = 16
+ROLE: Final = "reader"
+"""The value of the label `kvcluster.dev/role`. Monitoring tells readers from voters by it."""
 ANNOTATION_REFUSAL: Final = f"{names.GROUP}/refusal"
 """On a reader's pod: why the members refuse to add it."""
 ANNOTATION_ADDED_AT: Final = f"{names.GROUP}/added-at"
@@ -78,7 +81,7 @@ def reader_selector(cluster: str) -> dict[str, str]:
 
 
 def reader_labels(cluster: str) -> dict[str, str]:
-    return {**names.common_labels(cluster, "member"), **reader_selector(cluster), names.LABEL_ROLE: "reader"}
+    return {**names.common_labels(cluster, "member"), **reader_selector(cluster), names.LABEL_ROLE: ROLE}
 
 
 def everyone_labels(cluster: str) -> dict[str, str]:

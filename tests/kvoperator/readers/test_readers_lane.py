@@ -104,6 +104,14 @@ async def test_readers_come_back_and_a_reader_from_elsewhere_is_left_alone() -> 
     await as_specified(world)
 
 
+async def test_a_reader_gets_the_label_of_its_role_back_without_a_restart() -> None:
+    world = await started(replicas=1, readers=1)
+    (pod,) = world.readers.pods(world)
+    world.kube.update(PODS, pod, lambda one: one["metadata"]["labels"].update({names.LABEL_ROLE: "voter"}))
+    await as_specified(world)
+    assert world.readers.joins == 1
+
+
 async def test_a_dead_reader_holds_up_neither_scaling_nor_an_upgrade_nor_tls() -> None:
     world = await started()
     world.readers.lagging.add(f"{READERS}-0")

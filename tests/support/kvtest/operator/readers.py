@@ -140,6 +140,8 @@ class SimulatedReaders:
         image = world.kube.find(STATEFUL_SETS, NAMESPACE, "demo")["spec"]["template"]["spec"]["containers"][0]
         if any(pod["spec"]["containers"][0]["image"] != image["image"] for pod in serving):
             return "a reader has another image than the voters"
+        if any(pod["metadata"]["labels"].get(names.LABEL_ROLE) != "reader" for pod in serving):
+            return "a reader lacks the label of its role"
         shown = world.status().get("readers", {}).get("summary")
         return "" if shown == f"{wanted}/{wanted}" else f"the status shows {shown} readers"
 

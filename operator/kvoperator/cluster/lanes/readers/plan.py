@@ -21,11 +21,12 @@ from kvoperator.manifests.readers import readers_stateful_set
 from kvoperator.manifests.tls import schemes, transport_of
 from kvoperator.manifests.workload import STATE_EXISTING, spec_hash
 from kvoperator.model import names
-from kvoperator.model.actions import DeletePod, RemoveMember, UpdateMember
+from kvoperator.model.actions import DeletePod, PatchPod, RemoveMember, UpdateMember
 from kvoperator.model.conditions import Condition
 from kvoperator.model.observed import ChildKind, MemberView, ObservedPod
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.readers import (
+    ROLE,
     ReadersCondition,
     ReadersReason,
     reader_host,
@@ -52,7 +53,7 @@ class AddReader:
     peer_url: str
 
 
-Action = Apply | Delete | AddReader | DeletePod | RemoveMember | UpdateMember
+Action = Apply | Delete | AddReader | DeletePod | PatchPod | RemoveMember | UpdateMember
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +153,9 @@ class Readers:
                 yield self._change(
                     DeletePod(name=pod.name, uid=pod.uid, why=why, is_forced=is_forced), pod.name
                 )
+            elif pod.role != ROLE and not pod.is_terminating:
+                action = PatchPod(name=pod.name, uid=pod.uid, labels={names.LABEL_ROLE: ROLE}, annotations={})
+                yield change_of(action, context.observed)
         if context.view.membership is not None:
             yield from self._new_urls()
             yield from self._additions()
