@@ -42,7 +42,8 @@ def cluster(workload: Kubernetes) -> Iterator[Cluster]:
     cluster = Cluster(kubernetes=workload, name="issued")
     # cert-manager renews after two thirds of the lifetime.
     tls = {"issuerRef": {"name": "company"}, "certificateLifetimeSeconds": 240, "allowPlaintext": True}
-    cluster.create(replicas=3, storage={"size": "1Gi", "retention": {"whenDeleted": "Delete"}}, tls=tls)
+    storage = {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}
+    cluster.create(replicas=3, readers=1, storage=storage, tls=tls)
     yield cluster
     workload.kubectl("delete", f"pod/{POD}", "kvcluster/issued", "--ignore-not-found", "--wait=false")
 
@@ -131,6 +132,7 @@ def test_certificates_are_renewed_without_a_restart(
     eventually("issued-2 is back", lambda: len(cluster.pod_uids() - pods) == 1, 60)
     kubernetes.kubectl("wait", "pod/issued-2", "--for=condition=Ready", "--timeout=120s", timeout_s=130)
     cluster.wait_settled(3, 120)
+    writer.assert_copied(cluster.member_endpoint("issued-reader-0"), after.acknowledged)
 
 
 def renew(cluster: Cluster, *, is_forced: bool) -> None:
