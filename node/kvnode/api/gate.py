@@ -92,7 +92,7 @@ class Gate:
     def check_filled(self) -> None:
         """Raise ``FillingError`` if the data from the cluster's source is incomplete."""
         following = self.member.applier.following
-        if following.is_filling or (self._waits_for_fill and following.is_empty):
+        if following.is_filling or (self._waits_for_fill and following.has_no_source_yet):
             raise FillingError
 
     def linearizable(self, done: Callable[[KvError | None], None]) -> None:

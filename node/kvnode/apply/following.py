@@ -101,6 +101,11 @@ class Following:
             and not (len(self._lessor) or auth.user_names() or auth.role_names())
         )
 
+    @property
+    def has_no_source_yet(self) -> bool:
+        """Like ``is_empty``, for clients: it stays true until the batch that attaches a source has ended."""
+        return self.is_empty or self.state.phase == FollowState.NONE != self._state.phase
+
     def check_empty(self) -> None:
         if not self.is_empty:
             raise FollowRefusedError(

@@ -90,7 +90,7 @@ class Passing:
     @property
     def is_unfilled(self) -> bool:
         following = self._state.applier.following
-        return following.is_filling or (self._config.wait_for_fill and following.is_empty)
+        return following.is_filling or (self._config.wait_for_fill and following.has_no_source_yet)
 
     @property
     def is_idle(self) -> bool:
