@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
 from kvoperator.clients.kube import (
+    CLAIMS,
     CLUSTERS,
     DISRUPTION_BUDGETS,
     EVENTS,
@@ -234,6 +235,27 @@ async def test_a_reader_that_does_not_catch_up_points_to_the_namespaces_policy()
     world.kube.put(NETWORK_POLICIES, {"kind": "NetworkPolicy", "metadata": metadata, "spec": spec})
     world.readers.lagging.add(f"{READERS}-0")
     await until(world, lambda: "voters may block" in world.condition("ReadersReady")["message"], step_s=30)
+
+
+async def test_the_status_says_why_a_reader_gets_no_volume() -> None:
+    world = await started(replicas=1, readers=0)
+    world.readers.stuck.add(f"{READERS}-0")
+    world.change_spec({"readers": 1})
+    await until(world, lambda: world.readers.pods(world))
+    (pod,) = world.readers.pods(world)
+    unscheduled = {"type": "PodScheduled", "status": "False", "message": "waiting for a claim"}
+    world.kube.update(PODS, pod, lambda one: one["status"].update(conditions=[unscheduled]))
+    world._warn(pod, "FailedBinding", "exceeded quota")
+    await until(world, lambda: "exceeded quota" in world.condition("Ready")["message"], step_s=30)
+
+    metadata = {"name": f"{READERS}-0-data", "namespace": NAMESPACE}
+    spec = pod["spec"]["volumes"][-1]["ephemeral"]["volumeClaimTemplate"]["spec"]
+    world.kube.put(
+        CLAIMS, {"kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec, "status": {}}
+    )
+    await until(world, lambda: "waiting for a claim" in world.condition("Ready")["message"])
+    world._warn(world.kube.find(CLAIMS, NAMESPACE, metadata["name"]), "ProvisioningFailed", "no disk is left")
+    await until(world, lambda: "no disk is left" in world.condition("Ready")["message"])
 
 
 async def test_a_request_to_replace_a_reader_is_answered_with_the_way_to_do_it() -> None:

@@ -1,5 +1,6 @@
 """Requests to Kubernetes for the lanes that plan with ``single_pod``."""
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from kvoperator.base.kind import Tools
@@ -10,7 +11,7 @@ from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.errors import KubeError
 from kvoperator.manifests.metadata import Manifest
 
-__all__ = ["carry_out", "latest_warning"]
+__all__ = ["carry_out", "latest_warning", "recent_warnings"]
 
 
 async def carry_out(action: Apply | Delete, context: Context, tools: Tools) -> None:
@@ -25,8 +26,12 @@ async def carry_out(action: Apply | Delete, context: Context, tools: Tools) -> N
 
 async def latest_warning(obj: Manifest, context: Context, tools: Tools) -> str:
     """Only Events say why a pod can't be created, or can't mount a volume. Empty if there is none."""
+    return (await recent_warnings(context, tools)).get(obj["metadata"]["uid"], "")
+
+
+async def recent_warnings(context: Context, tools: Tools) -> Mapping[str, str]:
+    """The latest warning about each object of the namespace, by uid."""
     with suppress(KubeError):
         since_s = context.now_s - 30 * START_S
-        warnings = await latest_warnings(tools.cache, context.observed.namespace, since_s)
-        return warnings.get(obj["metadata"]["uid"], "")
-    return ""
+        return await latest_warnings(tools.cache, context.observed.namespace, since_s)
+    return {}

@@ -224,7 +224,7 @@ class FakeKube:
         others = ("-archiver-0", "-follower-0")
         for plural, space, name in sorted(self._objects):
             if (plural, space) == (resource.plural, namespace) and not (
-                name.endswith(others) or "-reader-" in name
+                name.endswith(others) or ("-reader-" in name and plural != "events")
             ):
                 yield self._objects[plural, space, name]
 

@@ -8,40 +8,49 @@ from typing import Final
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import PODS, SECRETS
+from kvoperator.clients.kube import CLAIMS, PODS, SECRETS
 from kvoperator.cluster.act import act_on_cluster, healthy_endpoints
 from kvoperator.cluster.inspection.checks import Use, check
 from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
 from kvoperator.cluster.lanes.readers.refusals import refusal_text
 from kvoperator.cluster.lanes.readers.report import readers_condition, readers_status
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
-from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
+from kvoperator.cluster.lanes.single_pod_requests import carry_out, recent_warnings
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.errors import KubeRefusedError, MemberRefusedError, MemberTooOldError
 from kvoperator.model.inspection import CertificateReason
-from kvoperator.model.readers import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL, ReadersCondition, reader_host
+from kvoperator.model.readers import (
+    ANNOTATION_ADDED_AT,
+    ANNOTATION_REFUSAL,
+    ReadersCondition,
+    ReadersReason,
+    reader_host,
+)
 from kvoperator.model.status import to_timestamp
 
 __all__ = ["LANE"]
 
 _LOOK_AGAIN_S: Final = 2.0
 """While something is amiss. No watch reports the member list, or the end of a delay."""
+_LOOK_AGAIN_IN_WINDOW_S: Final = 15.0
+"""That wait lasts for minutes, and with authentication each pass costs the voters a check of a password."""
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     readers = Readers(context, await _certificate_problem(context, tools))
     if not (context.spec.readers or readers.pods or readers.workload or readers.members):
         return Proposal(sections={"readers": None})
-    changes, warning = tuple(readers.changes()), await _warning(readers, tools)
-    shown = readers_condition(readers, warning, work=changes[0].description if changes else "")
+    changes, warnings = tuple(readers.changes()), await _warnings(readers, tools)
+    shown = readers_condition(readers, warnings, work=changes[0].description if changes else "")
     is_idle = shown.status == "True" or context.spec.is_hibernated or context.spec.is_paused
+    pause_s = _LOOK_AGAIN_IN_WINDOW_S if shown.reason == ReadersReason.ROLLBACK_WINDOW else _LOOK_AGAIN_S
     return Proposal(
         changes=changes,
         conditions=(shown,),
-        sections={"readers": readers_status(readers, warning)},
-        requeue_after_s=inf if is_idle else _LOOK_AGAIN_S,
+        sections={"readers": readers_status(readers, warnings)},
+        requeue_after_s=inf if is_idle else pause_s,
     )
 
 
@@ -62,14 +71,28 @@ async def _certificate_problem(context: Context, tools: Tools) -> str:
     return ""
 
 
-async def _warning(readers: Readers, tools: Tools) -> str:
-    """What Kubernetes says about the first reader that has no pod, or whose pod doesn't start."""
-    for ordinal in range(readers.replicas):
-        pod = readers.pods.get(ordinal)
-        about = readers.workload if pod is None else {"metadata": {"uid": pod.uid}}
-        if about is not None and (pod is None or not (pod.is_running or pod.message)):
-            return await latest_warning(about, readers.context, tools)
-    return ""
+async def _warnings(readers: Readers, tools: Tools) -> dict[int, str]:
+    """What Kubernetes says about the readers that have no pod, or whose pods don't start, by ordinal."""
+    subjects = {n: uids for n in range(readers.replicas) if (uids := await _subjects(readers, n, tools))}
+    known = await recent_warnings(readers.context, tools) if subjects else {}
+    return {n: next((known[uid] for uid in uids if uid in known), "") for n, uids in subjects.items()}
+
+
+async def _subjects(readers: Readers, ordinal: int, tools: Tools) -> list[str]:
+    """The uids of the objects whose Events may explain why a reader doesn't start, the likeliest first."""
+    context, pod = readers.context, readers.pods.get(ordinal)
+    if pod is None:
+        return [readers.workload["metadata"]["uid"]] if readers.workload is not None else []
+    if pod.is_running or context.now_s - pod.created_s < START_S:
+        return []
+    if pod.waiting_reason not in (None, "Unschedulable"):
+        return [] if pod.message else [pod.uid]
+    # The scheduler says only that the volume is missing, or nothing while it waits for it.
+    claim = await tools.cache.get(CLAIMS, context.observed.namespace, f"{pod.name}-data")
+    if claim is None:
+        return [pod.uid]
+    # A pod that follows another often has an old warning about its predecessor's claim.
+    return [claim["metadata"]["uid"], *([] if pod.message else [pod.uid])]
 
 
 async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
@@ -84,13 +107,13 @@ async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event
 async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Event]:
     """Add the reader. A refusal goes into an annotation of its pod, from which later passes report it."""
     observed, refusal, events = context.observed, "", []
-    before = observed.readers.refusals.get(action.pod_name, "")
     members = await tools.connect(observed.namespace, context.spec)
     try:
         member_id = await members.add_reader(healthy_endpoints(context), action.peer_url)
         events = [Event(reason="ReaderAdded", message=f"added {action.pod_name} ({member_id:x}) as a reader")]
     except (MemberRefusedError, MemberTooOldError) as error:
-        refusal = refusal_text(error, context.now_s, before)
+        refusal = refusal_text(error, action, context)
+    before = observed.readers.refusals.get(action.pod_name, "")
     notes = {ANNOTATION_REFUSAL: refusal or None} if refusal != before else {}
     (pod,) = (one for one in observed.readers.pods.values() if one.name == action.pod_name)
     if not refusal and context.now_s - pod.created_s >= START_S:

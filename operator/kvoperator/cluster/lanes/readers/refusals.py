@@ -3,6 +3,8 @@
 import re
 from typing import Final
 
+from kvoperator.cluster.lanes.readers.plan import AddReader
+from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import MemberRefusedError, MemberTooOldError
 from kvoperator.model.readers import ReadersReason
 from kvoperator.model.status import to_timestamp
@@ -14,27 +16,30 @@ _SPREAD_S: Final = 20
 """The end of the delay varies by less than this between attempts, which may ask different members."""
 
 
-def refusal_text(error: MemberRefusedError | MemberTooOldError, now_s: float, before: str) -> str:
-    """``before`` is the present annotation. It is kept while it is right, which saves writes."""
+def refusal_text(error: MemberRefusedError | MemberTooOldError, action: AddReader, context: Context) -> str:
     if isinstance(error, MemberTooOldError):
         advice = "Set spec.version to 0.2.0 or later"
         return f"{ReadersReason.UNSUPPORTED}: the members' image has no readers. {advice}"
-    found = _DELAY.search(str(error))
+    found, observed = _DELAY.search(str(error)), context.observed
     if found is None:
         return f"{ReadersReason.REFUSED}: {error}"
-    delay_s, end_s = float(found[1]), now_s + int(found[2])
-    is_right = before in (_window(delay_s, end_s - _SPREAD_S), _window(delay_s, end_s + _SPREAD_S))
-    return before if is_right else _window(delay_s, end_s)
-
-
-def _window(delay_s: float, end_s: float) -> str:
+    delay_s, end_s = float(found[1]), context.now_s + int(found[2])
     length = f"{delay_s / 60:g} minutes" if delay_s > 60 and delay_s % 60 == 0 else f"{delay_s:g} s"
-    return (
-        f"{ReadersReason.ROLLBACK_WINDOW}: joins by itself at about {to_timestamp(end_s // 60 * 60 + 60)}, "
-        f"when all voters have run for {length}. Until then an upgrade can be rolled back to version 0.1.0, "
-        "which the first reader makes impossible. To skip the wait, set ETCD_FEATURE_LEVEL_DELAY to 0s in "
-        "spec.podTemplate.spec.env; that restarts the voters"
-    )
+
+    def ending_at(time_s: float) -> str:
+        next_minute = to_timestamp(time_s // 60 * 60 + 60)
+        return (
+            f"{ReadersReason.ROLLBACK_WINDOW}: joins by itself at about {next_minute}, "
+            f"when all voters have run for {length}. Until then an upgrade can be rolled back to version "
+            "0.1.0, which the first reader makes impossible. To skip the wait: kubectl kv member add "
+            f"{action.pod_name} --reader --skip-delay --peer-urls {action.peer_url} -c {observed.name} "
+            f"-n {observed.namespace}"
+        )
+
+    # Keep the present text while it is right. Otherwise each attempt could change the pod and the status.
+    before = observed.readers.refusals.get(action.pod_name, "")
+    is_right = before in (ending_at(end_s - _SPREAD_S), ending_at(end_s + _SPREAD_S))
+    return before if is_right else ending_at(end_s)
 
 
 def read_refusal(text: str) -> tuple[ReadersReason, str]:

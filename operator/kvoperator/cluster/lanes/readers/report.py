@@ -14,13 +14,13 @@ from kvoperator.model.readers import ReadersCondition, ReadersReason, reader_nam
 __all__ = ["readers_condition", "readers_status"]
 
 
-def readers_status(readers: Readers, warning: str) -> Mapping[str, Any]:
+def readers_status(readers: Readers, warnings: Mapping[int, str]) -> Mapping[str, Any]:
     context, ids = readers.context, {ordinal: member.id for ordinal, member in reversed(readers.members)}
     shown = []
     for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
         name, is_ready = reader_name(context.observed.name, ordinal), readers.is_serving(ordinal)
         one = {"id": hex_id(ids[ordinal])} if ordinal in ids else {}
-        one |= {} if is_ready else {"message": _state(readers, ordinal, warning)[1]}
+        one |= {} if is_ready else {"message": _state(readers, ordinal, warnings)[1]}
         shown.append({"name": name, "ready": is_ready, **one})
     ready = sum(map(readers.is_serving, readers.pods))
     counts = {
@@ -31,8 +31,8 @@ def readers_status(readers: Readers, warning: str) -> Mapping[str, Any]:
     return counts | ({"members": shown} if shown else {})
 
 
-def readers_condition(readers: Readers, warning: str, *, work: str) -> Condition:
-    """``warning`` is the latest from Kubernetes about a pod that is missing or doesn't start.
+def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: str) -> Condition:
+    """``warnings`` are the latest from Kubernetes about pods that are missing or don't start, by ordinal.
 
     ``work`` describes the lane's next change, if it has one.
     """
@@ -40,7 +40,7 @@ def readers_condition(readers: Readers, warning: str, *, work: str) -> Condition
     kind, order = ReadersCondition.READY, list(ReadersReason)
     if spec.is_hibernated:
         return condition(kind, False, Reason.HIBERNATED, "spec.hibernated is set", generation=generation)
-    problems = list(_problems(readers, warning))
+    problems = list(_problems(readers, warnings))
     count = f"{sum(map(readers.is_serving, readers.pods))} of {spec.readers} readers serve"
     if problems:
         reason, message = max(problems, key=lambda one: order.index(one[0]))
@@ -50,7 +50,7 @@ def readers_condition(readers: Readers, warning: str, *, work: str) -> Condition
     return condition(kind, True, ReadersReason.SERVING, count, generation=generation)
 
 
-def _problems(readers: Readers, warning: str) -> Iterator[tuple[ReadersReason, str]]:
+def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[ReadersReason, str]]:
     context = readers.context
     hold, wanted = readers.hold, context.spec.readers
     if (
@@ -62,15 +62,15 @@ def _problems(readers: Readers, warning: str) -> Iterator[tuple[ReadersReason, s
     for ordinal in sorted({*readers.pods, *range(readers.replicas)}):
         name = reader_name(context.observed.name, ordinal)
         if ordinal >= readers.replicas or not readers.is_serving(ordinal):
-            reason, message = _state(readers, ordinal, warning)
+            reason, message = _state(readers, ordinal, warnings)
             yield reason, f"{name}: {message}"
         elif readers.is_outdated(readers.pods[ordinal]):
             yield ReadersReason.CHANGING, f"{name}: waiting for its restart"
 
 
-def _state(readers: Readers, ordinal: int, warning: str) -> tuple[ReadersReason, str]:
+def _state(readers: Readers, ordinal: int, warnings: Mapping[int, str]) -> tuple[ReadersReason, str]:
     """Why a reader doesn't serve."""
-    context, pod = readers.context, readers.pods.get(ordinal)
+    context, pod, warning = readers.context, readers.pods.get(ordinal), warnings.get(ordinal, "")
     changing, unhealthy = ReadersReason.CHANGING, ReadersReason.UNHEALTHY
     if pod is None:
         return (unhealthy, warning) if warning else (changing, "waiting for its pod")
@@ -85,7 +85,7 @@ def _state(readers: Readers, ordinal: int, warning: str) -> tuple[ReadersReason,
         return read_refusal(refusal)
     is_new = context.now_s - pod.created_s < START_S
     if not pod.is_running:
-        return changing if is_new else unhealthy, pod.message or (not is_new and warning) or "starting"
+        return changing if is_new else unhealthy, warning or pod.message or "starting"
     if not is_member:
         return changing, "waiting to be added"
     # Policies that were written for the voters may not know the readers' labels.
