@@ -219,6 +219,10 @@ class RangeRead:
             yield from self._add_sorted(islice(merged, self._pairs))
         _count_range(self.view.store, begun_s)
 
+    def add_found(self, numbers: list[int]) -> Steps[None]:
+        """In place of ``steps``, read pairs with values whose versions an earlier reading has found."""
+        return self._add([(b"", packed) for packed in numbers])
+
     def _add_sorted(self, rows: Iterator[_Row]) -> Steps[None]:
         while len(self.stored.versions) < self._pairs and self.size_bytes <= self._room_bytes:
             if not self.is_short:

@@ -1,14 +1,16 @@
 """KV.RangeStream: a range of any size in pieces, all of the same revision.
 
 A piece contains as many pairs as fit into about ``--max-request-bytes``.  It is read in steps, so a list
-of a million keys delays nobody.  Between pieces only the next key is held.  Compactions don't wait for a
-stream, because its client may be slow.  Once its records are deleted, it ends with the same error as a range.
+of a million keys delays nobody.  Between pieces only the next key is held, and for scattered large values the
+versions of the next pairs.  Compactions don't wait for a stream, because its client may be slow.  Once its
+records are deleted, it ends with the same error as a range.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
+from array import array
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvnode.api.gate import Gate
@@ -127,8 +129,9 @@ class _Cursor:
             revision=request.revision,
             keys_only=request.keys_only,
         )
-        #: How many pairs are still to be read, and how many of them were looked at ahead.
-        self.left = self._ahead = 0
+        #: How many pairs are still to be read, and the versions of those that come before ``_rest``.
+        self.left = 0
+        self._ahead = array("q")
         #: Whether the last piece had large values from all over the database.
         self._is_scattered = False
 
@@ -140,21 +143,28 @@ class _Cursor:
 
     def piece(self, pairs: int, room_bytes: int) -> Steps[list[bytes]]:
         """Return the next pairs as fields.  Stop after the one that takes them above ``room_bytes``."""
-        if self._is_scattered and self._ahead < pairs < self.left:
-            self._ahead = min(self.left, stored.LOCATED_RECORDS)
-            read = self._begin(self._ahead)
+        if self._is_scattered and not self._ahead and pairs < self.left and not self._member.memory.is_tight:
+            read = self._begin(min(self.left, stored.LOCATED_RECORDS))
             read.leave_on_disk()
-            yield from read.steps()
-            yield from stored.locate(read.view.check().engine, read.stored.versions)
+            self._ahead = yield from self._advance(read)
+            yield from stored.locate(read.view.check().engine, self._ahead)
         read = self._begin(min(pairs, self.left), room_bytes)
-        yield from read.steps()
-        versions = read.stored.versions
-        assert versions, "the range has fewer keys than were counted"
-        self.left, self._ahead = self.left - len(versions), max(self._ahead - len(versions), 0)
-        self._rest.key = read.last_key + b"\0"
+        if self._ahead:
+            yield from read.add_found(self._ahead[:pairs].tolist())
+            del self._ahead[: len(read.stored.versions)]
+        else:
+            yield from self._advance(read)
+        self.left -= len(read.stored.versions)
         is_large = read.pair_bytes >= LARGE_BYTES and not self._rest.keys_only
-        self._is_scattered = is_large and stored.is_scattered(versions)
+        self._is_scattered = is_large and stored.is_scattered(read.stored.versions)
         return read.fields
+
+    def _advance(self, read: RangeRead) -> Steps[array[int]]:
+        """Take the steps of a reading, and return the versions that it has found."""
+        yield from read.steps()
+        assert read.stored.versions, "the range has fewer keys than were counted"
+        self._rest.key = read.last_key + b"\0"
+        return read.stored.versions
 
     def _begin(self, pairs: int, room_bytes: int = sys.maxsize) -> RangeRead:
         """Return a reading of the next pairs.  With 0, it only counts."""
