@@ -303,5 +303,5 @@ def test_a_copy_of_the_index_from_before_a_compaction_is_ignored() -> None:
     machine.put(b"b")
     machine.compact(machine.revision)  # deletes the tombstone of "a"
     machine.reopen(copy)
-    keys = [key for key, _ in machine.applier.store.index.versions(b"", None)]
+    keys = [key for key, _ in machine.applier.store.index.slice(b"", None, 2**30)[0]]
     assert keys == [b"b"]
