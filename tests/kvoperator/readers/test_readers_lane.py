@@ -218,6 +218,7 @@ async def test_the_status_says_until_when_and_why_the_first_reader_waits() -> No
     (message,) = messages
     assert any(f"at about {to_timestamp(end_s + late_s)}, " in message for late_s in (0, 60))
     assert "when all voters have run for 15 minutes" in message
+    assert f"--skip-delay --peer-urls https://{READERS}-0.demo-peers.apps.svc:2380 -c demo" in message
 
     world.now_s, world.readers.refusal = end_s, None
     world.readers.lagging.add(f"{READERS}-0")

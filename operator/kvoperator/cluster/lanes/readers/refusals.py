@@ -9,21 +9,27 @@ from kvoperator.errors import MemberRefusedError, MemberTooOldError
 from kvoperator.model.readers import ReadersReason
 from kvoperator.model.status import to_timestamp
 
-__all__ = ["read_refusal", "refusal_text"]
+__all__ = ["delay_in", "read_refusal", "refusal_text"]
 
 _DELAY: Final = re.compile(r"must first run for ([0-9.]+) s.*; try again in ([0-9]+) s")
 _SPREAD_S: Final = 20
 """The end of the delay varies by less than this between attempts, which may ask different members."""
 
 
+def delay_in(error: MemberRefusedError) -> tuple[float, int] | None:
+    """If the members refuse only for their feature level's delay: its seconds, and how many are left."""
+    found = _DELAY.search(str(error))
+    return (float(found[1]), int(found[2])) if found else None
+
+
 def refusal_text(error: MemberRefusedError | MemberTooOldError, action: AddReader, context: Context) -> str:
     if isinstance(error, MemberTooOldError):
         advice = "Set spec.version to 0.2.0 or later"
         return f"{ReadersReason.UNSUPPORTED}: the members' image has no readers. {advice}"
-    found, observed = _DELAY.search(str(error)), context.observed
+    found, observed = delay_in(error), context.observed
     if found is None:
         return f"{ReadersReason.REFUSED}: {error}"
-    delay_s, end_s = float(found[1]), context.now_s + int(found[2])
+    delay_s, end_s = found[0], context.now_s + found[1]
     length = f"{delay_s / 60:g} minutes" if delay_s > 60 and delay_s % 60 == 0 else f"{delay_s:g} s"
 
     def ending_at(time_s: float) -> str:
