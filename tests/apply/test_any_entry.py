@@ -122,7 +122,7 @@ def test_a_command_that_fails_halfway_changes_nothing_and_the_others_are_applied
     assert isinstance(batch.fault.__cause__, ZeroDivisionError)
     assert {type(answer) for _, answer in batch.results} == {InternalError}
     assert len(batch.results) == 6
-    keys = [key for key, _ in machine.applier.store.index.versions(b"", None)]
+    keys = [key for key, _ in machine.applier.store.index.slice(b"", None, 2**30)[0]]
     assert keys == [b"a", b"b", b"before", b"c", b"d"]
     assert machine.put(b"e").header.revision == 7
     one_by_one = StateMachine()

@@ -64,7 +64,7 @@ def test_the_index_can_read_every_revision(history, bounds):
         assert list(index.versions_at(*bounds, revision, reverse=True)) == expected[::-1]
         assert index.count_at(*bounds, revision) == len(expected)
     newest = _inside(states[max(states)], *bounds)
-    assert [(key, index.latest(key)) for key, _ in index.versions(*bounds)] == newest
+    assert [(key, index.latest(key)) for key, _ in index.slice(*bounds, 100)[0]] == newest
     assert index.count(*bounds) == len(newest)
 
 
@@ -161,7 +161,7 @@ def test_an_index_can_be_rebuilt_from_the_records(history):
         assert rebuilt.facts(key) == index.facts(key)
         for revision in states:
             assert rebuilt.at(key, revision) == index.at(key, revision)
-    assert list(rebuilt.versions(b"\0", None)) == list(index.versions(b"\0", None))
+    assert rebuilt.slice(b"\0", None, 100) == index.slice(b"\0", None, 100)
 
 
 @given(HISTORIES)

@@ -99,7 +99,7 @@ def opened(data_dir: Path) -> Applier:
         applier = Applier(data.state_engine, is_local=lambda _: False)
         values = {
             record.key: record.value
-            for key, _ in applier.store.index.versions(b"", None)
+            for key, _ in applier.store.index.slice(b"", None, 2**30)[0]
             for record in [parse_record(applier.store.record(applier.store.index.latest(key)))]
         }
         assert values == KEYS
@@ -128,7 +128,7 @@ def test_a_restored_cluster_has_the_old_keys_and_leases_but_a_new_identity(
     assert (applier.store.current_revision, applier.store.compact_revision) == (31, 5)
     assert result.revision == 31
     index = applier.store.index
-    assert [key for key, _ in index.versions(b"", None)] == sorted(KEYS)
+    assert [key for key, _ in index.slice(b"", None, 2**30)[0]] == sorted(KEYS)
 
 
 def read_applied_of(data_dir: Path) -> tuple[int, int]:

@@ -192,18 +192,6 @@ class KeyIndex:
         packed = entry[-1]
         return (0, 0, 0) if packed & 1 else (packed, entry[1], entry[0])
 
-    def versions(
-        self, start: bytes, stop: bytes | None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, int]]:
-        """Yield (key, version) for the live keys with ``start <= key < stop``.
-
-        ``stop`` None means no upper bound.  The index must not change while the iterator is in use.
-        """
-        histories = self._histories
-        for key, packed in self._live.items(start, stop, reverse=reverse):
-            entry = histories.get(key)
-            yield key, packed if entry is None else entry[-1]
-
     def slice(self, start: bytes, stop: bytes | None, limit: int, *, reverse: bool = False) -> Slice:
         """Return the first live keys of the range, like ``slice_at``."""
         items, last = _take(self._live.items(start, stop, reverse=reverse), limit)
@@ -238,7 +226,10 @@ class KeyIndex:
     def versions_at(
         self, start: bytes, stop: bytes | None, revision: int, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, int]]:
-        """Like ``versions``, at ``revision``."""
+        """Yield (key, version) for the keys with ``start <= key < stop`` that were live at ``revision``.
+
+        ``stop`` None means no upper bound.  The index must not change while the iterator is in use.
+        """
         for key, packed in self._items(start, stop, reverse):
             version = self._at(key, packed, revision)
             if version:
