@@ -92,3 +92,15 @@ def test_a_damaged_value_among_its_neighbours_is_reported(engine: LevelDbEngine)
         opened.write(bytes(100))
     with pytest.raises(StorageCorruptError, match="fails its checksum"):
         engine.get_many(KEYS, NO_LIMIT, len(KEYS))
+
+
+def test_records_are_located_if_compactions_have_left_nothing_between_them(tmp_path: Path) -> None:
+    keys = [revision_key(main * 1000, 0) for main in range(1, 50)]
+    with (
+        closing(WalEngine(tmp_path / "log", create=True)) as log,
+        closing(LevelDbEngine(tmp_path / "state", create=True, log=log)) as engine,
+    ):
+        engine.load([(key, encode_record(key, 2, 2, 1, bytes(LARGE_BYTES), 0)) for key in keys])
+        engine.compact_range()
+        engine.locate(keys[::3])
+        assert sorted(engine._values.located) == keys[::3]
