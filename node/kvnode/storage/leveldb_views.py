@@ -136,7 +136,8 @@ class LevelDbView:
             if room_bytes < 0:
                 del records[at + 1 :]
                 break
-        for at in self._reader.add_cached_values(records, references):
+        references.sort(key=keys.__getitem__)  # the order of the values in their files
+        for at in sorted(self._reader.add_cached_values(records, references)):
             records[at] = self._with_value(self._reader, records[at], at < blocking_reads)
             if not records[at]:
                 return records[:at]
