@@ -97,8 +97,9 @@ async def test_a_connection_that_hangs_is_replaced(
     await peers_two.close()
 
 
-async def test_both_sides_count_the_same_bytes_with_tls(tmp_path: Path) -> None:
+async def test_both_sides_count_the_same_bytes_with_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise an idle connection would seem to hang."""
+    monkeypatch.setattr(link, "SECOND_PING_S", 3600.0)  # so that nothing connects while the test ends
     files = TestAuthority(tmp_path).issue("member")
     tls = TlsConfig(cert_file=files.cert_file, key_file=files.key_file, trusted_ca_file=files.ca_file)
     url = f"https://127.0.0.1:{free_port()}"

@@ -6,7 +6,7 @@ A hanging connection still takes all bytes, so neither kernel notices anything.
 import asyncio
 import contextlib
 from dataclasses import dataclass
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from kvnode.transport.frames import FRAME_HEAD_BYTES
 from kvnode.transport.handshake import Hello, Purpose
@@ -40,10 +40,12 @@ class PeerRelay:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        await _accepted_all(urlsplit(self.url))
         self._server.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await _accepted_all(self._target)
 
     def callers(self, purpose: Purpose) -> set[int]:
         """The members that have a working connection with this purpose."""
@@ -97,3 +99,14 @@ class PeerRelay:
                     loop.call_later(self.delay_s, pass_on)
         finally:
             self._flows.discard(flow)
+
+
+async def _accepted_all(server: SplitResult) -> None:
+    """Wait until a server has accepted all earlier connections.
+
+    asyncio leaks a socket that it is accepting while its server closes, and the warning fails a later test.
+    """
+    reader, writer = await asyncio.open_connection(server.hostname, server.port)
+    with contextlib.closing(writer):
+        writer.write_eof()
+        await reader.read()
