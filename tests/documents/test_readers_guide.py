@@ -111,7 +111,8 @@ def test_a_reader_is_added_used_and_removed(guide: Guide, monkeypatch: pytest.Mo
     assert call_kvctl([], *endpoint_status).text.split(", ")[8:10] == ["false", "true"]
     assert "| IS LEADER | IS LEARNER | RAFT TERM |" in call_kvctl([], *endpoint_status, "-w", "table").text
     assert json.loads(call_kvctl([], *endpoint_status, "-w", "json").text)[0]["Status"]["isReader"]
-    with in_terminal([sys.executable, "-m", "kvclient", *endpoint_status], columns=80) as terminal:
+    patient = ("--dial-timeout=60s", "--command-timeout=60s")  # a terminal doesn't get the variables
+    with in_terminal([sys.executable, "-m", "kvclient", *patient, *endpoint_status], columns=80) as terminal:
         assert terminal.wait() == 0
         assert " reader " in terminal.text
         assert "LEARNER" not in terminal.text
