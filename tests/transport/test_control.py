@@ -97,7 +97,9 @@ async def test_a_connection_that_hangs_is_replaced(
     await peers_two.close()
 
 
-async def test_both_sides_count_the_same_bytes_with_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_both_sides_count_the_same_bytes_with_tls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Otherwise an idle connection would seem to hang."""
     monkeypatch.setattr(link, "SECOND_PING_S", 3600.0)  # so that nothing connects while the test ends
     files = TestAuthority(tmp_path).issue("member")
