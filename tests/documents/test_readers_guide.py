@@ -14,6 +14,8 @@ import pytest
 from kvclient.aio import Client
 from kvclient.cli.status import _state
 from kvclient.console.members import Members, health
+from kvclient.output.printer import ClusterState
+from kvclient.output.simple import SimplePrinter
 from kvnode.pb import rpc_pb2
 from kvtest.commands import Finished, call_kvctl
 from kvtest.documents import blocks
@@ -128,3 +130,9 @@ def test_status_does_not_take_another_member_for_the_listed_one() -> None:
     answer = rpc_pb2.StatusResponse(header=rpc_pb2.ResponseHeader(member_id=0xB), version="3.6.14")
     state = _state(listed, answer)
     assert (state.role, state.version, state.errors) == ("no answer", "", ["another member answers there: b"])
+
+
+def test_status_keeps_the_columns_of_a_learner_for_programs(capfd: pytest.CaptureFixture[str]) -> None:
+    added = rpc_pb2.Member(ID=1, peerURLs=["http://10.0.0.4:2380"], isLearner=True)
+    SimplePrinter().cluster(ClusterState("summary", [_state(added, None)]))
+    assert capfd.readouterr().out == "summary\n, not started, , , , , \n"

@@ -125,7 +125,10 @@ class SimplePrinter(Printer):
     def cluster(self, state: ClusterState) -> None:
         write_line(state.summary)
         for member in state.members:
-            write_line(", ".join(state_row(member)))
+            row = state_row(member)
+            if not member.is_reader:  # programs that were written for version 0.1.0 read these columns
+                row[:3] = member.name, member.role, member.endpoint
+            write_line(", ".join(row))
 
     def endpoint_status(self, reports: Sequence[EndpointStatus]) -> None:
         for report in reports:
