@@ -4,6 +4,7 @@ After each step, every reader must serve every acknowledged write.
 """
 
 import base64
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.tls_writer import POD, TlsWriter, start_tls_writer
 from kvtest.plugin import Plugin
 
-pytestmark = pytest.mark.nightly  # about 25 minutes on a busy machine
+pytestmark = pytest.mark.nightly  # about 20 minutes on a busy machine
 
 TIMEOUT_S: Final = 500
 READERS: Final = ("tended-reader-0", "tended-reader-1")
@@ -35,7 +36,7 @@ def serving_readers(cluster: Cluster) -> dict[str, str]:
 
 def left_of(cluster: Cluster) -> list[str]:
     names = cluster.kubernetes.kubectl("get", "statefulsets,pods,pvc", "-o", "name").split()
-    return [name for name in names if f"{cluster.name}-" in name]
+    return [name for name in names if re.search(rf"/(data-)?{cluster.name}\b", name)]
 
 
 @dataclass(frozen=True)
