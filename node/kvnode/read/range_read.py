@@ -221,7 +221,13 @@ class RangeRead:
 
     def add_found(self, numbers: list[int]) -> Steps[None]:
         """In place of ``steps``, read pairs with values whose versions an earlier reading has found."""
-        return self._add([(b"", packed) for packed in numbers])
+        for at in range(0, len(numbers), STEP_KEYS):
+            if self.size_bytes > self._room_bytes:
+                break
+            if at:
+                self._step_bytes = 0
+                yield None
+            yield from self._add([(b"", packed) for packed in numbers[at : at + STEP_KEYS]])
 
     def _add_sorted(self, rows: Iterator[_Row]) -> Steps[None]:
         while len(self.stored.versions) < self._pairs and self.size_bytes <= self._room_bytes:
