@@ -185,6 +185,21 @@ def test_closing_waits_for_threads_that_use_the_engine(tmp_path: Path) -> None:
     assert len(contents(tmp_path / "db")) == 502
 
 
+def test_closing_waits_for_the_reads_of_long_answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They go on in a replaced engine, which another thread closes."""
+    calls: list[int] = []
+    with closing(LevelDbEngine(tmp_path / "db", create=True)) as engine, closing(engine.snapshot()) as view:
+        for each in engine, view:
+            monkeypatch.setattr(each, "_get", lambda *_, **__: calls.append(engine._in_use._calls))
+        view.get(b"k")
+        view.get_many([b"k"], 100, 1)
+        view.sizes([b"k"])
+        engine.locate([b"k"])
+        engine.plan_prefetch([b"k"])
+        monkeypatch.undo()
+    assert calls == [1] * 5
+
+
 def test_looking_up_records_to_delete_makes_leveldb_merge_no_tables(tmp_path: Path) -> None:
     # Each start writes a table.  The second one spans the record of the first.
     for number, keys in enumerate([[b"m"], [b"a", b"z"]]):

@@ -74,6 +74,17 @@ def test_a_closed_view_reads_no_located_record(engine: LevelDbEngine) -> None:
             view.get_many([min(engine._values.located)], NO_LIMIT, 1)
 
 
+def test_a_closed_engine_locates_nothing(engine: LevelDbEngine) -> None:
+    engine.close()
+    engine.locate(KEYS)
+    assert not engine._values.located
+
+
+def test_nothing_is_sought_if_the_last_record_is_gone(engine: LevelDbEngine) -> None:
+    engine.locate([key for key in KEYS if key <= max(MISSING)])
+    assert not engine._values.located
+
+
 def test_few_records_stay_located(engine: LevelDbEngine) -> None:
     engine.locate(KEYS)
     engine.get_many(KEYS, NO_LIMIT, len(KEYS))

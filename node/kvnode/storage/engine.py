@@ -161,7 +161,8 @@ class Engine(RevisionsView, Protocol):
     def locate(self, keys: list[bytes]) -> None:
         """Look up where the large values of these sorted revisions are, if that is faster now than later.
 
-        This serves ``sizes`` and the next ``get_many`` of each key, also those of snapshots.
+        This serves ``sizes`` and the next ``get_many`` of each key, also those of snapshots.  A closed
+        engine does nothing, because the list may go on in the one that has replaced it.
         """
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:

@@ -321,11 +321,20 @@ class LevelDbEngine(LevelDbView):
         return found
 
     def locate(self, keys: list[bytes]) -> None:
+        try:
+            with self._in_use:
+                self._locate(keys)
+        except StorageClosedError:
+            pass
+
+    def _locate(self, keys: list[bytes]) -> None:
+        # Without the last record, each seek could pass all deletions of a compaction that follow it.
+        if not keys or self._stored(keys[-1]) is None:
+            return
         # Revisions don't tell how far apart records are, because those between them may be compacted.
         room_bytes = len(keys) * _SCANNED_BYTES
-        with self._in_use:
-            if not keys or self._db.approximate_size(keys[0], keys[-1]) > room_bytes:
-                return
+        if self._db.approximate_size(keys[0], keys[-1]) > room_bytes:
+            return
         located, records = self._values.located, [b""] * len(keys)
         if len(located) + len(keys) > _LOCATED_RECORDS:
             located.clear()  # of lists that were given up, or of too many at once
@@ -335,7 +344,8 @@ class LevelDbEngine(LevelDbView):
                 located[key] = record
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
-        stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
+        with self._in_use:
+            stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
         return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:

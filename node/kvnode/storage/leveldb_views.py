@@ -51,7 +51,8 @@ _OPEN_VALUE_FILES: Final = 64
 class InUse:
     """Counts the calls that are inside LevelDB, so that closing can wait for them.
 
-    ``get`` is not counted, because it must be fast.  So only the thread that closes the engine may call it.
+    The engine's own ``get`` is not counted, because it must be fast.  So nobody may call it while another
+    thread closes the engine.  That of a snapshot is counted: a long answer still reads a replaced engine.
     """
 
     __slots__ = ("_calls", "_idle", "_lock", "_path", "is_closed", "on_damage")
@@ -119,7 +120,11 @@ class LevelDbView:
         return record
 
     def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
-        """See ``RevisionsView``; only the thread that closes the engine may call this."""
+        """See ``RevisionsView``."""
+        with self._in_use:
+            return self._get_many(keys, room_bytes, blocking_reads)
+
+    def _get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
         located = self._located()
         records = [located.pop(key, b"") for key in keys] if located else [b""] * len(keys)
         self._add_neighbours(keys, records, room_bytes)
@@ -144,19 +149,20 @@ class LevelDbView:
         return records
 
     def sizes(self, keys: list[bytes]) -> list[int]:
-        """See ``RevisionsView``; only the thread that closes the engine may call this."""
+        """See ``RevisionsView``."""
         located = self._located()
         records = [located.get(key, b"") for key in keys]
-        self._add_neighbours(keys, records, _PORTION_BYTES)
         sizes: list[int] = []
-        for key, near in zip(keys, records, strict=True):
-            record = near or self._stored(key) or b""
-            sizes.append(whole_size(record) if is_reference(key, record) else len(record))
+        with self._in_use:
+            self._add_neighbours(keys, records, _PORTION_BYTES)
+            for key, near in zip(keys, records, strict=True):
+                record = near or self._stored(key) or b""
+                sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
 
     def _located(self) -> dict[bytes, bytes]:
-        """Return what ``locate`` has found.  A closed view gets nothing, so that its reads fail."""
-        return {} if self._in_use.is_closed else self._values.located
+        """Return what ``locate`` has found.  A closed snapshot gets nothing, so that its reads fail."""
+        return self._values.located
 
     def _add_neighbours(
         self, keys: list[bytes], records: list[bytes], room_bytes: int, is_dense: bool = False
@@ -323,6 +329,10 @@ class LevelDbSnapshot(LevelDbView):
     def __init__(self, path: str, snapshot: Any, in_use: InUse, values: ValueFiles, reading: Reading) -> None:
         super().__init__(path, snapshot, in_use, values, reading)
         self._snapshot = snapshot
+
+    def get(self, key: bytes, /) -> bytes | None:
+        with self._in_use:
+            return super().get(key)
 
     def _located(self) -> dict[bytes, bytes]:
         return {} if self._snapshot is None else super()._located()
