@@ -3,7 +3,9 @@
 import fcntl
 import os
 import shutil
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from kubelab import layout
@@ -22,9 +24,18 @@ OWN_IMAGES = {
 }
 
 
+@contextmanager
+def _locked(name: str) -> Iterator[None]:
+    layout.IMAGES.mkdir(parents=True, exist_ok=True)
+    with (layout.ROOT / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+# A lock of its own, so that a starting lab doesn't wait for the whole of another build.
+@_locked("own-images")
 def make_own_images() -> None:
     """Build the images that the lab itself needs: pause, the provisioner's helper, and the base images."""
-    layout.IMAGES.mkdir(exist_ok=True)
     context = layout.ROOT / "ctx"
     context.mkdir(exist_ok=True)
     shutil.copy(BUSYBOX, context / "busybox")
@@ -56,9 +67,7 @@ def build_image(
     if target is not None:
         options += ["--target", target]
     archive = layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
-    layout.IMAGES.mkdir(parents=True, exist_ok=True)
-    with (layout.ROOT / "images.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with _locked("images"):
         _build(context, tag, *options, *_own_base_images())
         _archive(tag, archive)
     return archive
