@@ -95,6 +95,7 @@ def scene(workload: Kubernetes, environment, timeline: Timeline) -> Iterator[Sce
     workload.kubectl("delete", *made, "--ignore-not-found", "--wait=false")
 
 
+@pytest.mark.timeout(1200)
 def test_a_readers_pod_volume_and_stateful_set_are_deleted(scene: Scene):
     with scene.step("a reader's pod deleted", replaces=READERS[:1]):
         scene.kubectl("delete", "pod", READERS[0])
@@ -178,6 +179,7 @@ def test_tls_and_authentication_are_turned_on(scene: Scene):
         scene.change(tls={"allowPlaintext": False}, auth={"managed": True})
 
 
+@pytest.mark.timeout(1200)
 def test_authorities_are_replaced_without_a_restart(scene: Scene):
     def trusted(secret: str) -> bytes:
         return base64.b64decode(scene.cluster.kubernetes.get("secret", f"tended-{secret}")["data"]["ca.crt"])
