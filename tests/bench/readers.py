@@ -257,7 +257,7 @@ def main() -> int:
     parser.add_argument(
         "--seconds", type=float, default=1.0, help="time for a cost; a rate takes three times that"
     )
-    parser.add_argument("--share", type=float, default=0.15, help="cores for each member, at least 0.05")
+    parser.add_argument("--share", type=float, default=0.1, help="cores for each member, at least 0.05")
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
     given = parser.parse_args()
