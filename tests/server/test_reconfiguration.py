@@ -62,7 +62,9 @@ class Leader:
 
     LEARNER = 9
 
-    def __init__(self, voters: int, down: Iterable[int] = (), connected_s: float = HEALTHY_AFTER_S) -> None:
+    def __init__(
+        self, voters: int, down: Iterable[int] = (), connected_s: float = HEALTHY_AFTER_S, wait_ms: int = 10
+    ) -> None:
         self.down = set(down)
         self.is_leader, self.term, self.last_index = True, 1, 1
         self.node = self.proposals = self.replica = self.applier = cast(Any, self)
@@ -80,7 +82,7 @@ class Leader:
         self._since_s = asyncio.get_running_loop().time() - connected_s
         self._methods: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
         part = cast(Any, self)
-        config = local_config(max_learners=2, heartbeat_interval_ms=2, election_timeout_ms=10)
+        config = local_config(max_learners=2, heartbeat_interval_ms=2, election_timeout_ms=wait_ms)
         Reconfiguration(config, part, part, part, part, part, part, MemberStats())
 
     def serve(self, method: str, answer: Callable[[bytes], Awaitable[bytes]]) -> None:
@@ -180,7 +182,7 @@ async def test_a_frozen_voter_does_not_count_though_it_is_connected() -> None:
 @pytest.mark.parametrize("change", CHANGES)
 async def test_a_new_leader_waits_for_the_first_responses(change: str) -> None:
     method, request = CHANGES[change]
-    leader = Leader(3)
+    leader = Leader(3, wait_ms=30_000)
     for voter in (2, 3):
         leader.progress[voter].recent_active = False
         asyncio.get_running_loop().call_soon(setattr, leader.progress[voter], "recent_active", True)
