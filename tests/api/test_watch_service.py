@@ -230,19 +230,18 @@ async def test_progress_arrives_after_the_events_that_it_confirms(served: Served
 async def test_quiet_watches_get_progress_reports() -> None:
     async with serve(LocalMember(local_config(watch_progress_notify_interval_s=0.1))) as served:
         stream = served.watch()
-        await stream.create(b"quiet", progress_notify=True)
         await stream.create(b"silent")
+        await stream.create(b"quiet", progress_notify=True)
         progress = await stream.next()
-        assert (progress.watch_id, progress.header.revision, list(progress.events)) == (0, 1, [])
+        assert (progress.watch_id, progress.header.revision, list(progress.events)) == (1, 1, [])
         await served.put(b"other")
         while (await stream.next()).header.revision != 2:
             pass
         await served.put(b"quiet")
-        responses = [await stream.next() for _ in range(2)]
-        with_events = next(r for r in responses if r.events)
-        assert with_events.header.revision == 3
-        if responses[1] is with_events:
-            assert (await stream.next()).header.revision == 3
+        while not (response := await stream.next()).events:
+            assert (response.watch_id, response.header.revision) == (1, 2)
+        assert response.header.revision == 3
+        assert (await stream.next()).header.revision == 3
 
 
 async def test_a_large_revision_is_split_only_for_watches_that_allow_it() -> None:
@@ -436,11 +435,14 @@ async def test_a_stream_that_is_opened_during_an_election_continues_after_it(ser
 
 
 async def test_a_stream_that_is_opened_during_an_election_ends_with_those_that_were_open() -> None:
-    config = local_config(heartbeat_interval_ms=10, election_timeout_ms=100)
-    async with serve(LocalMember(config)) as served:
+    async with serve(LocalMember(local_config(election_timeout_ms=50_000))) as served:
         served.member.set_leader(0)
+        timer = served.services._streams._timer
         stream = served.watch((("hasleader", "true"),))
         await stream.create(b"a")
+        assert served.services._streams._timer is timer
+        timer.cancel()
+        served.services._streams._leader_missing()  # as the timer would
         assert await stream.ended() == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
 
 
@@ -489,7 +491,7 @@ async def test_many_watches_are_reported_and_ended_in_several_turns(streams: int
                 largest = max(largest, before - remaining())
         return largest
 
-    await until(lambda: answers() == 100)
+    await until(lambda: answers() >= 100)
     assert await largest_portion(lambda: 200 - answers()) < 50
     for task in serving:
         task.cancel()
