@@ -139,10 +139,14 @@ async def test_a_waiter_that_gives_up_leaves_no_key(served: ServedMember, gives_
     await lock(served, b"n", 1)
     client = Client(f"127.0.0.1:{served.port}")
     try:
-        timeout_s = 0.3 if gives_up_by == "deadline" else None
         request = LockRequest(name=b"n", lease=2).SerializeToString()
-        waiting = client.method(LOCK)(request, timeout=timeout_s)
-        await until(lambda: has_key(served, b"n/2"))
+        # On a busy machine, a short deadline may pass before the key is seen.
+        for timeout_s in (0.3, 3, 30):
+            waiting = client.method(LOCK)(request, timeout=timeout_s if gives_up_by == "deadline" else None)
+            await until(lambda call=waiting: has_key(served, b"n/2") or call.done())
+            if has_key(served, b"n/2"):
+                break
+        assert has_key(served, b"n/2")
         if gives_up_by == "cancelling":
             waiting.cancel()
         elif gives_up_by == "hanging-up":

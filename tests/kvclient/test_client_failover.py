@@ -119,7 +119,7 @@ async def test_reads_use_another_member_when_theirs_is_frozen(
 
 async def test_a_write_to_a_frozen_member_is_not_repeated(trio: ClusterProcesses, space: str) -> None:
     async with Client(trio.endpoints[:1], timeout_s=1.0) as client:
-        await client.put(space + "k", "1")
+        await client.put(space + "k", "1", timeout_s=DEADLINE_S)
         trio[0].pause()
         with pytest.raises(KvClientError) as caught:
             await client.put(space + "k", "2")

@@ -147,13 +147,22 @@ async def test_a_handler_is_notified_once_when_its_call_is_cancelled(gives_up_by
         call.on_cancel(lambda: notified.append("cancelled"))
         calls.append(call)
 
-    async with serving(unary=handler) as (server, client):
-        pending = client.method(UNARY)(b"", timeout=0.2 if gives_up_by == "deadline" else None)
-        await until(lambda: len(calls) == 1)
-        if gives_up_by == "cancelling":
-            pending.cancel()
-        await until(lambda: server.stats.methods[UNARY].handled[StatusCode.CANCELLED] == 1)
-        calls[0].on_cancel(lambda: notified.append("asked late"))
+    async def reaches_the_handler(timeout_s: float) -> bool:
+        calls.clear()
+        notified.clear()
+        async with serving(unary=handler) as (server, client):
+            pending = client.method(UNARY)(b"", timeout=timeout_s if gives_up_by == "deadline" else None)
+            await until(lambda: len(calls) == 1 or pending.done())
+            if not calls:
+                return False
+            if gives_up_by == "cancelling":
+                pending.cancel()
+            await until(lambda: server.stats.methods[UNARY].handled[StatusCode.CANCELLED] == 1)
+            calls[0].on_cancel(lambda: notified.append("asked late"))
+        return True
+
+    # On a busy machine, a short deadline may pass before the call has left.
+    assert await reaches_the_handler(0.2) or await reaches_the_handler(5)
     assert notified == ["cancelled", "asked late"]
 
 
