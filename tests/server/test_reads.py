@@ -18,11 +18,6 @@ class Outcomes:
         return lambda error: self.results.append((name, error))
 
 
-def new_reads() -> Reads:
-    """Their clock stands still, so that a busy machine doesn't end a turn early."""
-    return Reads(1, 1, timeout_s=7, clock=lambda: 0.0)
-
-
 def begun(reads: Reads, now_s: float = 0.0) -> bytes:
     context = reads.next_context(now_s)
     assert context is not None
@@ -30,7 +25,7 @@ def begun(reads: Reads, now_s: float = 0.0) -> bytes:
 
 
 def test_reads_that_arrive_before_a_round_share_it():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("a"), 0.0)
     reads.add(outcomes.of("b"), 0.0)
     reads.confirmed(5, begun(reads))
@@ -40,7 +35,7 @@ def test_reads_that_arrive_before_a_round_share_it():
 
 
 def test_a_read_that_arrives_during_a_round_waits_for_the_next():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("early"), 0.0)
     context = begun(reads)
     reads.add(outcomes.of("late"), 0.1)
@@ -54,7 +49,7 @@ def test_a_read_that_arrives_during_a_round_waits_for_the_next():
 
 
 def test_a_read_waits_until_its_index_is_applied():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("a"), 0.0)
     reads.confirmed(5, begun(reads))
     reads.applied(4)
@@ -64,7 +59,7 @@ def test_a_read_waits_until_its_index_is_applied():
 
 
 def test_a_late_answer_confirms_only_the_reads_before_its_round():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     contexts = []
     for number, name in enumerate("abc"):
         reads.add(outcomes.of(name), number * RETRY_S)
@@ -77,7 +72,7 @@ def test_a_late_answer_confirms_only_the_reads_before_its_round():
 
 
 def test_a_late_answer_for_expired_reads_confirms_no_other():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     contexts = []
     for now_s, name in enumerate("abc"):
         reads.add(outcomes.of(name), now_s)
@@ -100,7 +95,7 @@ def test_contexts_differ_between_members_processes_and_rounds():
 
 
 def test_a_new_leader_is_asked_at_once():
-    reads = new_reads()
+    reads = Reads(1, 1, timeout_s=7)
     reads.add(lambda error: None, 100.0)
     begun(reads, 100.0)
     assert reads.next_context(100.1) is None
@@ -109,7 +104,7 @@ def test_a_new_leader_is_asked_at_once():
 
 
 def test_reads_fail_at_their_deadline():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("confirmed"), 0.0)
     reads.confirmed(50, begun(reads))
     reads.add(outcomes.of("asked"), 1.0)
@@ -128,7 +123,7 @@ def test_reads_fail_at_their_deadline():
 
 
 def test_a_timeout_after_the_loss_of_the_leader_has_its_own_error():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.leader_lost_s = 1.0
     reads.add(outcomes.of("a"), 0.0)
     reads.expire(7.0)
@@ -136,7 +131,7 @@ def test_a_timeout_after_the_loss_of_the_leader_has_its_own_error():
 
 
 def test_after_the_stop_all_requests_fail():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("a"), 0.0)
     begun(reads)
     reads.add(outcomes.of("b"), 0.0)
@@ -145,7 +140,7 @@ def test_after_the_stop_all_requests_fail():
 
 
 def test_more_reads_than_the_limit_are_refused_at_once():
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     for number in range(Reads.LIMIT_COUNT):
         reads.add(outcomes.of(str(number)), 0.0)
     assert outcomes.results == []
@@ -163,7 +158,7 @@ def test_more_reads_than_the_limit_are_refused_at_once():
 def test_renewals_and_probes_have_their_own_limit(monkeypatch):
     monkeypatch.setattr(Reads, "LIMIT_COUNT", 1)
     monkeypatch.setattr(Reads, "RESERVE_COUNT", 1)
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("a"), 0.0)
     reads.add(outcomes.of("of a client"), 0.0)
     reads.add(outcomes.of("renewal"), 0.0, is_urgent=True)
@@ -182,7 +177,7 @@ def test_renewals_and_probes_have_their_own_limit(monkeypatch):
 
 def test_many_confirmed_reads_are_answered_over_several_turns(monkeypatch):
     monkeypatch.setattr(Reads, "TURN_COUNT", 2)
-    reads, outcomes = new_reads(), Outcomes()
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     for name in "abcde":
         reads.add(outcomes.of(name), 0.0)
     reads.add(outcomes.of("renewal"), 0.0, is_urgent=True)
