@@ -23,7 +23,7 @@ RECORD_COST_BYTES: Final = 1000
 
 
 class Loaded:
-    """What a start has read.  ``Store`` describes ``saved_index`` and the attributes of the same names."""
+    """The state that a member loads when it starts.  See ``Store`` for ``saved_index`` and the attributes."""
 
     def __init__(
         self, engine: Engine, saved_index: Iterable[bytes], compact_revision: int, current_revision: int
