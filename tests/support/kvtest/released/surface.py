@@ -20,6 +20,7 @@ import yaml
 from kvclient.cli.app import kvctl
 from kvnode.rpc.gateway.routes import METHOD_OF_PATH
 from kvoperator.base.metrics import Metrics as OperatorMetrics
+from kvoperator.plugin.app import plugin
 from kvtest.processes import ClusterProcesses
 
 __all__ = ["RECORD", "broken", "surface"]
@@ -27,12 +28,14 @@ __all__ = ["RECORD", "broken", "surface"]
 RECORD = Path(__file__).parents[3] / "released/surface.txt"
 _ROOT = Path(kvclient.__file__).parents[2]
 #: Besides the names of ``kvclient`` itself: the classes that a client's attributes and methods return.
-_CLIENT_MODULES = ("aio", "auth", "cluster", "maintenance", "errors", "sync")
+_CLIENT_MODULES = ("aio", "auth", "cluster", "maintenance", "errors", "sync", "txn")
+_OPERATOR_COMMANDS = ("run", "agent snapshot", "agent restore", "agent archive", "agent detach")
 _PROBES = ("/health", "/version", "/metrics", "/livez", "/readyz")
 
 
 def surface() -> set[str]:
-    parts = (_client(), _messages(), _flags(), _commands(kvctl(), "kvctl"), _served(), _resources(), _chart())
+    commands = (_commands(kvctl(), "kvctl"), _commands(plugin(), "kubectl kv"))
+    parts = (_client(), _imports(), _messages(), _flags(), *commands, _served(), _resources(), _chart())
     return {line for part in parts for line in part}
 
 
@@ -41,10 +44,27 @@ def broken(recorded: set[str], present: set[str]) -> list[str]:
     calls = [line.split("(") for line in present if line.endswith(")")]
 
     def holds(line: str) -> bool:
+        if line.startswith("from "):
+            return _can_import(line)
         name, _, arguments = line.partition("(")
         return any(other == name and _takes(new, arguments) for other, new in calls)
 
     return sorted(line for line in recorded - present if not holds(line))
+
+
+def _can_import(statement: str) -> bool:
+    try:
+        exec(statement, {})
+    except ImportError:
+        return False
+    return True
+
+
+def _imports() -> Iterator[str]:
+    for found in pkgutil.walk_packages(kvclient.__path__, "kvclient."):
+        if "._" not in found.name:
+            names = getattr(pkgutil.resolve_name(found.name), "__all__", ())
+            yield from (f"from {found.name} import {name}" for name in names)
 
 
 def _takes(new: str, old: str) -> bool:
@@ -116,7 +136,7 @@ def _messages() -> Iterator[str]:
 
 
 def _flags() -> Iterator[str]:
-    for command in ("kvnode", "kvoperator run", "kvoperator agent snapshot", "kvoperator agent restore"):
+    for command in ("kvnode", *(f"kvoperator {each}" for each in _OPERATOR_COMMANDS)):
         text = subprocess.check_output([sys.executable, "-m", *command.split(), "--help"], text=True)
         yield f"command {command}"
         yield from (f"flag {command} {flag}" for flag in re.findall(r"^  (--[\w-]+)", text, re.M))
