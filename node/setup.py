@@ -44,7 +44,7 @@ class BuildIntoFolder(build_py):
         self.__dict__.pop("data_files", None)  # setuptools has cached their old targets
         super().run()
         self.build_lib = str(top)
-        for name in ("kvclient", "kvnode"):
+        for name in ("kvclient", "kvnode", "kvtools"):
             (top / f"{name}.py").write_text(LOADER)
         (top / f"{FOLDER}.pth").write_text(f"{FOLDER}\n")  # for type checkers, which don't run the loaders
 

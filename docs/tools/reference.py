@@ -11,7 +11,6 @@ from typing import Any
 
 import click
 import yaml
-from kvclient.cli.app import kvctl
 from kvnode import __version__
 from kvnode.api.server import Services
 from kvnode.cli.flags import flags_by_section
@@ -23,6 +22,7 @@ from kvnode.rpc.stats import RpcStats
 from kvoperator.base.metrics import Metrics as OperatorMetrics
 from kvtest.documents import ROOT
 from kvtest.members.local_member import LocalMember, local_config
+from kvtools.ctl.app import kvctl
 
 __all__ = ["FOLDER", "pages"]
 

@@ -11,8 +11,11 @@ Modules are imported when one of their names is first used, because `kvctl` impo
 start, and grpc alone would double its start-up time.
 """
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
+
+from kvclient._compat.moved import MovedModules
 
 if TYPE_CHECKING:
     from kvclient.election import Election
@@ -36,13 +39,13 @@ if TYPE_CHECKING:
         NotLeaderError,
         PermissionDeniedError,
         SnapshotDamagedError,
+        SnapshotFileError,
         UnhealthyClusterError,
         WatchCanceledError,
     )
     from kvclient.keys import KeyRange, everything, from_key, prefix
     from kvclient.lock import Mutex
     from kvclient.mirror import Mirror
-    from kvclient.offline import SnapshotFileError
     from kvclient.records import Change, Record
     from kvclient.session import Session
     from kvclient.sync import Client, Lease, Lock, Watch
@@ -105,7 +108,6 @@ _MODULES = {
     "Mutex": "lock",
     "Record": "records",
     "Session": "session",
-    "SnapshotFileError": "offline",
     "TlsConfig": "tls",
     "Watch": "sync",
     "WatchBatch": "watch",
@@ -114,6 +116,8 @@ _MODULES = {
     "from_key": "keys",
     "prefix": "keys",
 }
+
+sys.meta_path.append(MovedModules())
 
 
 def __getattr__(name: str) -> object:

@@ -1,6 +1,6 @@
 """``python -m kvclient`` is ``kvctl``."""
 
-from kvclient.cli import main
+from kvtools.ctl import main
 
 if __name__ == "__main__":
     main()

@@ -32,6 +32,7 @@ __all__ = [
     "NotLeaderError",
     "PermissionDeniedError",
     "SnapshotDamagedError",
+    "SnapshotFileError",
     "UnhealthyClusterError",
     "WatchCanceledError",
     "error_from_status",
@@ -196,6 +197,10 @@ class NotElectedError(KvClientError):
 
 class NoLeaderError(KvClientError):
     """The election has no leader."""
+
+
+class SnapshotFileError(Exception):
+    """The file or data directory is damaged, not of the expected kind, or can't be written."""
 
 
 class SnapshotDamagedError(KvClientError):

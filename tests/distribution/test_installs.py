@@ -23,7 +23,7 @@ from kvtest.processes import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(3600)]
 
-STATIC = ROOT / "node/kvclient/console/static"
+STATIC = ROOT / "node/kvtools/console/static"
 
 
 @pytest.fixture(autouse=True)
@@ -131,6 +131,6 @@ def test_the_archive_for_krew(whole_dist: Path, kubeconfig: str, tmp_path: Path)
     run("tar", "-xf", archive, "-C", "store")
     (tmp_path / "bin/kubectl-kv").symlink_to(tmp_path / "store" / platform["bin"])
     check_plugin(tmp_path / "bin", kubeconfig)
-    assert (tmp_path / "store/_internal/kvclient/console/static/index.html").exists()
+    assert (tmp_path / "store/_internal/kvtools/console/static/index.html").exists()
     sbom = json.loads(archive.with_name(archive.name.replace(".tar.gz", ".spdx.json")).read_text())
     assert {"kvcluster", "grpcio"} <= {package["name"] for package in sbom["packages"]}

@@ -8,7 +8,7 @@ import pytest
 from kvtest.distribution.tools import run
 from kvtest.distribution.wheels import NO_COMPILER, copy_sources
 
-PACKAGES = ("node/kvnode", "node/kvclient", "operator/kvoperator")
+PACKAGES = ("node/kvnode", "node/kvclient", "node/kvtools", "operator/kvoperator")
 
 
 @pytest.mark.slow

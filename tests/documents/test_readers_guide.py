@@ -12,8 +12,6 @@ from typing import Any
 
 import pytest
 from kvclient.aio import Client
-from kvclient.cli.status import _state
-from kvclient.console.members import Members, health
 from kvclient.output.printer import ClusterState
 from kvclient.output.simple import SimplePrinter
 from kvnode.pb import rpc_pb2
@@ -21,6 +19,8 @@ from kvtest.commands import Finished, call_kvctl
 from kvtest.documents import blocks
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.terminal import in_terminal
+from kvtools.console.members import Members, health
+from kvtools.ctl.status import _state
 
 ADD, START, USE, REMOVE = (
     block.text

@@ -19,7 +19,7 @@ def test_the_page_of_exit_codes_is_complete() -> None:
         {int(code) for code in re.findall(r"^\| (\d+) \|", part, re.M)} for part in page.split("\n## ")[1:]
     )
     assert of_kvnode == {value for name, value in vars(ExitCode).items() if name.isupper()}
-    sources = (path.read_text() for path in (ROOT / "node/kvclient/cli").glob("*.py"))
+    sources = (path.read_text() for path in (ROOT / "node/kvtools/ctl").glob("*.py"))
     constants = {
         int(code) for text in sources for code in re.findall(r"^_?EXIT_\w+: Final = (\d+)$", text, re.M)
     }

@@ -4,10 +4,10 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from kvclient.stores import Key
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually
 from kvtest.e2e.snapshots import finished_status, request_snapshot
+from kvtools.stores import Key
 
 SPEC = {
     "replicas": 1,

@@ -8,7 +8,6 @@ from typing import Any
 import boto3
 import pytest
 import yaml
-from kvclient.stores import Key
 from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually, run
@@ -16,6 +15,7 @@ from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.release import Release
 from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY, S3Server
 from kvtest.e2e.timeline import Timeline
+from kvtools.stores import Key
 
 NAME = "kept"
 WRITER = """

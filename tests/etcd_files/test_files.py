@@ -10,8 +10,6 @@ from functools import reduce
 from pathlib import Path
 
 import pytest
-from kvclient.offline import SnapshotFileError, hash_of, snapshot_file_status
-from kvclient.stores import StoreOptions
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.etcd_files.pages import BRANCH, HEADER, LEAF, Meta, newest_meta
 from kvnode.etcd_files.schema import BUCKETS, FINISHED, SCHEDULED, encode_lease, revision_bytes
@@ -24,6 +22,8 @@ from kvoperator.agent.restore import RestoreArguments, restore_snapshot
 from kvtest.commands import Finished, call_kvctl
 from kvtest.etcd_versions import Etcd
 from kvtest.fuzz.etcd_files import PAGE_BYTES, database_of
+from kvtools.offline import SnapshotFileError, hash_of, snapshot_file_status
+from kvtools.stores import StoreOptions
 
 Pair = tuple[bytes, bytes]
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import grpc
 import pytest
 from kvclient.client import Client
-from kvclient.offline import hash_of, snapshot_file_status
 from kvnode.pb.rpc_pb2 import SnapshotResponse
 from kvtest.commands import call_kvctl
 from kvtest.etcd_versions import Etcd, etcdctl, restore_flags
 from kvtest.processes import MemberProcess
 from kvtest.released.checkouts import RELEASES, released_kvnode, unpack
+from kvtools.offline import hash_of, snapshot_file_status
 
 pytestmark = pytest.mark.slow
 
@@ -104,7 +104,7 @@ def test_released_tools_save_from_a_new_member_and_restore_it(
 import sys
 from pathlib import Path
 import kvclient
-from kvclient.cli.app import run
+from kvtools.ctl.app import run
 from kvoperator.agent.main import add_commands
 from argparse import ArgumentParser
 checkout, url, data_dir, *flags = sys.argv[1:]

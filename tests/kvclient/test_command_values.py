@@ -2,7 +2,7 @@
 
 import click
 import pytest
-from kvclient.cli.values import DURATION, HEX_ID, split_words, unquote
+from kvtools.ctl.values import DURATION, HEX_ID, split_words, unquote
 
 
 @pytest.mark.parametrize(

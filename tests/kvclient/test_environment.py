@@ -8,11 +8,11 @@ import kvclient
 import pytest
 from kvclient import AuthenticationFailedError, Credentials, TlsConfig, prefix
 from kvclient.aio import Client
-from kvclient.cli.session import Session
 from kvclient.environment import Access
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses
+from kvtools.ctl.session import Session
 
 
 @pytest.fixture

@@ -377,7 +377,7 @@ def test_snapshot_status_refuses_other_files(kvctl: Kvctl, tmp_path: Path) -> No
 
 def test_help_loads_neither_grpc_nor_rich() -> None:
     script = (
-        "import sys, kvclient.cli.app as app; code = app.run(['--help']); "
+        "import sys, kvtools.ctl.app as app; code = app.run(['--help']); "
         "slow = {'grpc', 'rich', 'google.protobuf', 'kvnode.storage.leveldb'} & set(sys.modules); "
         "sys.exit(f'{code} {slow}' if code or slow else 0)"
     )
@@ -631,11 +631,11 @@ def on_terminal(cluster: ClusterProcesses, *args: str, typed: str = "", columns:
 def test_ctrl_c_during_the_start_prints_nothing() -> None:
     program = """
 import os, signal, sys
-from kvclient.cli import main
+from kvtools.ctl import main
 
 class Interrupter:
     def find_spec(self, name, path, target=None):
-        if name == "kvclient.cli.app":
+        if name == "kvtools.ctl.app":
             os.kill(os.getpid(), signal.SIGINT)
 
 sys.meta_path.insert(0, Interrupter())

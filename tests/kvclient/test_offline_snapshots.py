@@ -5,11 +5,11 @@ import json
 from pathlib import Path
 
 import pytest
-from kvclient.offline import SnapshotFileError, parse_initial_cluster, restore_snapshot, snapshot_file_status
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter
 from kvtest.commands import call_kvctl
 from kvtest.members.memory_engine import MemoryEngine
+from kvtools.offline import SnapshotFileError, parse_initial_cluster, restore_snapshot, snapshot_file_status
 
 RECORDS = 100
 

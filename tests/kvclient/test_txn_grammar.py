@@ -1,7 +1,6 @@
 """Parsing of transactions with the grammar of etcdctl."""
 
 import pytest
-from kvclient.cli.txn_grammar import Operation, parse_compare, parse_operation
 from kvclient.keys import prefix
 from kvclient.output.printer import RangeView
 from kvclient.txn import (
@@ -14,6 +13,7 @@ from kvclient.txn import (
     op_put,
 )
 from kvnode.pb import rpc_pb2
+from kvtools.ctl.txn_grammar import Operation, parse_compare, parse_operation
 
 
 @pytest.mark.parametrize(

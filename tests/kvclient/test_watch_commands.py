@@ -4,9 +4,9 @@ import asyncio
 from asyncio.subprocess import Process
 
 import pytest
-from kvclient.cli.watch import run_for_events
 from kvclient.watch import WatchBatch
 from kvnode.pb import kv_pb2
+from kvtools.ctl.watch import run_for_events
 
 
 async def test_an_interruption_when_the_command_ends_is_not_a_failure(

@@ -16,7 +16,6 @@ from pathlib import Path
 import boto3
 import pytest
 from grpc import aio
-from kvclient.stores import Key, StoreError, StoreOptions, open_store
 from kvnode.pb import rpc_pb2
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
 from kvnode.storage.data_dir import DataDirectory
@@ -36,6 +35,7 @@ from kvtest.certificates import TestAuthority
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.ports import free_port
 from kvtest.processes import wait_until
+from kvtools.stores import Key, StoreError, StoreOptions, open_store
 from moto.server import ThreadedMotoServer
 
 CLUSTER_ID = 0xC0FFEE

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kvclient.offline import restore_snapshot
 from kvnode.storage.data_dir import DataDirectory, DataDirectoryForeignError
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.inspection import inspect
@@ -15,6 +14,7 @@ from kvnode.storage.seal import read_seal
 from kvtest.processes import MemberProcess
 from kvtest.released.checkouts import RELEASES, released_kvnode
 from kvtest.released.data import NAME, connect, contents, extract
+from kvtools.offline import restore_snapshot
 
 
 @pytest.fixture

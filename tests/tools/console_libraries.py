@@ -16,7 +16,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-VENDOR = Path(__file__).parents[2] / "node/kvclient/console/static/vendor"
+VENDOR = Path(__file__).parents[2] / "node/kvtools/console/static/vendor"
 
 
 def main() -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorSet
-from kvclient.console import kubernetes
+from kvtools.console import kubernetes
 
 TARGET = Path(kubernetes.__file__).parent
 #: Types whose JSON form `objects.py` knows.

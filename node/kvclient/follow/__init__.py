@@ -1,4 +1,1 @@
-"""Lets a cluster follow a running etcd or kvcluster, its source, and take over from it.
-
-`follower` is the process that connects the two.  `control` asks the cluster for its status and to switch.
-"""
+"""Asks a cluster that follows another store for its status, and tells it to switch."""

@@ -1,6 +1,6 @@
 """The stream of changes: revisions with their events, and what a watch doesn't tell.
 
-`kvclient.backup.reader` makes the stream.  `copying` applies it to a running cluster, and `backup.replay` to
+`kvtools.changes.reader` makes the stream.  `copying` applies it to a running cluster, and `backup.replay` to
 a snapshot.  docs/reference/backup-archive.md describes its encoding.
 """
 

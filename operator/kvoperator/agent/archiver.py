@@ -18,14 +18,14 @@ from typing import Final
 from aiohttp import web
 from kvclient import KvClientError, TlsConfig
 from kvclient.aio import Client
-from kvclient.backup.archive import Archive
-from kvclient.backup.archiver import Archiver, Settings
-from kvclient.backup.catalog import Catalog
-from kvclient.backup.errors import ForeignArchiveError
-from kvclient.backup.proving import remove_leftovers
-from kvclient.backup.reader import current, now_ms
-from kvclient.backup.threads import in_thread
-from kvclient.stores import Key, StoreError, StoreOptions, open_store
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.catalog import Catalog
+from kvtools.backup.verify import remove_leftovers
+from kvtools.changes.errors import ForeignArchiveError
+from kvtools.changes.reader import current, now_ms
+from kvtools.changes.threads import in_thread
+from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport

@@ -3,10 +3,10 @@
 from collections import defaultdict
 from contextlib import suppress
 
-from kvclient.backup.archive import Archive
-from kvclient.backup.catalog import Catalog, Point, time_text
-from kvclient.backup.errors import BackupError
-from kvclient.stores import Key, StoreOptions, open_store
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Catalog, Point, time_text
+from kvtools.changes.errors import BackupError
+from kvtools.stores import Key, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
 

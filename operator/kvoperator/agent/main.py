@@ -12,8 +12,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
-from kvclient.stores import Key, StoreError, StoreOptions
 from kvclient.tokens import Credentials
+from kvtools.stores import Key, StoreError, StoreOptions
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import former_place_of, place_of
@@ -155,9 +155,9 @@ def _snapshot(args: argparse.Namespace) -> dict[str, Any]:
 
 def _archive(args: argparse.Namespace) -> dict[str, Any]:
     from kvclient.aio import Client
-    from kvclient.backup.archiver import Settings
-    from kvclient.backup.retention import Retention
-    from kvclient.backup.schedule import Schedule
+    from kvtools.backup.archiver import Settings
+    from kvtools.backup.retention import Retention
+    from kvtools.backup.schedule import Schedule
 
     from kvoperator.agent.archiver import ArchiverService, client_tls
 
@@ -195,7 +195,7 @@ def _archive(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _restore(args: argparse.Namespace) -> dict[str, Any]:
-    from kvclient.backup.catalog import Point
+    from kvtools.backup.catalog import Point
 
     from kvoperator.agent.restore import RestoreArguments, restore_archive, restore_snapshot
 

@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvclient.stores import DeniedError, MissingError, Store, StoreOptions, open_store
-from kvclient.stores.folder import Folder
+from kvtools.stores import DeniedError, MissingError, Store, StoreOptions, open_store
+from kvtools.stores.folder import Folder
 
 from kvoperator.agent.errors import AgentError
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kvclient.backup.catalog import Point, time_text
-from kvclient.backup.errors import BackupError
-from kvclient.stores import Key, StoreOptions, unpack
+from kvtools.backup.catalog import Point, time_text
+from kvtools.changes.errors import BackupError
+from kvtools.stores import Key, StoreOptions, unpack
 
 from kvoperator.agent.archives import find_archive
 from kvoperator.agent.errors import AgentError
@@ -94,7 +94,7 @@ def restore_snapshot(
         AgentError: the snapshot has the wrong checksum, or is damaged.
         StoreError: the snapshot can't be read or unpacked.
     """
-    from kvclient import offline
+    from kvtools import offline
 
     def restore(staging: Path) -> dict[str, object]:
         found = place
@@ -120,7 +120,7 @@ def restore_archive(
 
     Only the first member restores, and the others copy its data. So all have the same latest state.
     """
-    from kvclient.backup.restoring import restore_directory
+    from kvtools.backup.restoring import restore_directory
 
     def restore(staging: Path) -> dict[str, object]:
         archive = find_archive(location, point, options, arguments.key)
@@ -138,7 +138,7 @@ def restore_archive(
 
 
 def _create(data_dir: Path, restore: Callable[[Path], dict[str, object]]) -> dict[str, object]:
-    from kvclient.offline import SnapshotFileError
+    from kvtools.offline import SnapshotFileError
 
     if data_dir.exists() and any(data_dir.iterdir()):
         return {"skipped": f"{data_dir} already has content"}

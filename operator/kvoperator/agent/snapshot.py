@@ -16,8 +16,8 @@ from typing import Final
 from kvclient import KvClientError, TlsConfig
 from kvclient.aio import Client
 from kvclient.maintenance import SnapshotChunk
-from kvclient.stores import Key, pack
 from kvclient.tokens import Credentials
+from kvtools.stores import Key, pack
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvclient.backup.schedule import Schedule
+from kvtools.backup.schedule import Schedule
 
 from kvoperator.model.names import GROUP
 from kvoperator.model.places import S3Object, VolumeFile, read_folder

@@ -7,8 +7,8 @@ from importlib import import_module
 from typing import Final
 
 import click
-from kvclient.cli.app import LazyGroup, kvctl, run_tree
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.app import LazyGroup, kvctl, run_tree
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.completion import print_completions

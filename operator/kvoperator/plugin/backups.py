@@ -4,10 +4,10 @@ from typing import Final
 
 import click
 from click.shell_completion import CompletionItem
-from kvclient.cli.app import LazyGroup
-from kvclient.cli.backup import backup as of_kvctl
-from kvclient.cli.session import CommandFailedError
 from kvclient.output.go_text import size
+from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.backup import backup as of_kvctl
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.plugin.cluster import Cluster

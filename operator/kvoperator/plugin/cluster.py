@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.v1alpha1 import with_new_names

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from cryptography import x509
-from kvclient.cli.endpoint import ask_each
-from kvclient.cli.session import CommandFailedError
 from kvclient.errors import ConnectionFailedError, KvClientError
+from kvtools.ctl.endpoint import ask_each
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_in

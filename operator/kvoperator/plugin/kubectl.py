@@ -7,7 +7,7 @@ import sys
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model.names import GROUP, VERSION
 

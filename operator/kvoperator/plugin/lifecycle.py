@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 import click
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.follow import FOLLOW_CONDITION, FollowReason, Phase, Promotion

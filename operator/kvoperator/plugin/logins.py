@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, replace
 
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model.auth import ROOT, read_login_secret

@@ -3,7 +3,7 @@
 import re
 
 import click
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason

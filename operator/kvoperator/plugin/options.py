@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import click
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.plugin.advice import CHOSEN_KUBERNETES
 from kvoperator.plugin.cluster import Cluster, find_cluster

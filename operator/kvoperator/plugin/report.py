@@ -13,8 +13,8 @@ from typing import Final
 
 import click
 import yaml
-from kvclient.cli.session import CommandFailedError
 from kvnode import __version__
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.plugin.cluster import Cluster

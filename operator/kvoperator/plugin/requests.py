@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster

@@ -5,8 +5,8 @@ from typing import Final
 
 import click
 import yaml
-from kvclient.cli.backup import _parse_time
-from kvclient.cli.session import CommandFailedError
+from kvtools.ctl.backup import _parse_time
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.auth import root_secret_name

@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 import click
-from kvclient.cli.session import CommandFailedError, Session
+from kvtools.ctl.session import CommandFailedError, Session
 
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names

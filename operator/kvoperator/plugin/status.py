@@ -4,8 +4,8 @@ import json
 import time
 
 import click
-from kvclient.cli.session import CommandFailedError
 from kvclient.output.stdout import write_line
+from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.facts import collect

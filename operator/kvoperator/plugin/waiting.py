@@ -8,9 +8,9 @@ from time import monotonic, sleep
 from typing import Any, Final
 
 import click
-from kvclient.cli.session import CommandFailedError
-from kvclient.cli.values import DURATION
 from kvclient.output.stdout import for_stderr
+from kvtools.ctl.session import CommandFailedError
+from kvtools.ctl.values import DURATION
 
 from kvoperator.plugin.advice import for_plugin, with_context
 from kvoperator.plugin.cluster import Cluster

@@ -9,19 +9,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-from kvclient.backup.archive import Archive
-from kvclient.backup.archiver import Archiver, Settings
-from kvclient.backup.catalog import Point
-from kvclient.backup.errors import BackupError, ForeignArchiveError
-from kvclient.backup.proving import prove
-from kvclient.backup.reader import current
-from kvclient.backup.restoring import restore_file
-from kvclient.backup.retention import Retention
 from kvclient.client import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import everything, prefix
-from kvclient.stores import Key, StoreError, open_store
-from kvclient.stores.folder import Folder
 from kvclient.tokens import Credentials
 from kvclient.txn import op_delete, op_put
 from kvnode.auth.store import AuthStore
@@ -33,6 +23,16 @@ from kvnode.storage.snapshots import load
 from kvtest.archives import QUICK, archiving, caught_up, until
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.catalog import Point
+from kvtools.backup.restoring import restore_file
+from kvtools.backup.retention import Retention
+from kvtools.backup.verify import prove
+from kvtools.changes.errors import BackupError, ForeignArchiveError
+from kvtools.changes.reader import current
+from kvtools.stores import Key, StoreError, open_store
+from kvtools.stores.folder import Folder
 
 pytestmark = pytest.mark.slow
 

@@ -7,19 +7,19 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from kvclient.backup.archive import Archive
-from kvclient.backup.archiver import Archiver, Settings
-from kvclient.backup.catalog import Point
-from kvclient.backup.errors import BackupError
-from kvclient.backup.proving import prove
-from kvclient.backup.restoring import restore_file
-from kvclient.backup.retention import Retention
 from kvclient.client import Client
-from kvclient.stores import Key, StoreOptions, open_store
 from kvtest.archives import NEVER, QUICK, archiving, back_up_and_restore, caught_up, until
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.e2e.s3 import running_s3
 from kvtest.processes import ClusterProcesses
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.catalog import Point
+from kvtools.backup.restoring import restore_file
+from kvtools.backup.retention import Retention
+from kvtools.backup.verify import prove
+from kvtools.changes.errors import BackupError
+from kvtools.stores import Key, StoreOptions, open_store
 
 pytestmark = pytest.mark.slow
 
@@ -108,7 +108,7 @@ async def test_a_restore_goes_on_if_retention_deletes_its_snapshot(
 async def test_a_snapshot_that_somebody_deletes_is_replaced(
     client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lost: str
 ) -> None:
-    monkeypatch.setattr("kvclient.backup.archiver._CHECK_S", 0.05)
+    monkeypatch.setattr("kvtools.backup.archiver._CHECK_S", 0.05)
     async with archiving(client, archive) as archiver:
         await caught_up(archiver)
         first = archiver.status.snapshot
@@ -123,7 +123,7 @@ async def test_a_snapshot_that_somebody_deletes_is_replaced(
 async def test_a_snapshot_that_another_run_has_replaced_is_not_missed(
     client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvclient.backup.archiver._CHECK_S", 0.05)
+    monkeypatch.setattr("kvtools.backup.archiver._CHECK_S", 0.05)
     async with archiving(client, archive, Settings(schedule=NEVER)) as archiver:
         await until(lambda: archiver.status.snapshot)
         other = await Archiver(client, archive, Settings(retention=Retention(count=1))).run_once()

@@ -5,10 +5,10 @@ import tracemalloc
 from datetime import datetime
 
 import pytest
-from kvclient.backup.catalog import Catalog, Point
-from kvclient.backup.errors import BackupError, ForeignArchiveError
-from kvclient.backup.retention import Retention, files_before
-from kvclient.backup.schedule import Schedule
+from kvtools.backup.catalog import Catalog, Point
+from kvtools.backup.retention import Retention, files_before
+from kvtools.backup.schedule import Schedule
+from kvtools.changes.errors import BackupError, ForeignArchiveError
 
 DAY_MS = 86_400_000
 FOLDER = f"v1-{7:016x}"

@@ -13,17 +13,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kvclient.backup.archive import Archive
-from kvclient.backup.archiver import Archiver, Settings
-from kvclient.backup.catalog import Point, time_text
 from kvclient.client import Client
 from kvclient.keys import prefix
-from kvclient.stores import Key, open_store
 from kvnode.storage.data_dir import read_identity
 from kvtest.archives import NEVER
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.commands import Finished, call_kvctl
 from kvtest.processes import ClusterProcesses
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.catalog import Point, time_text
+from kvtools.stores import Key, open_store
 
 pytestmark = pytest.mark.slow
 

@@ -8,17 +8,17 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from kvclient.backup.archive import Archive
-from kvclient.backup.catalog import Point
-from kvclient.backup.proving import prove
-from kvclient.backup.restoring import restore_file
-from kvclient.backup.undelete import keys_at
-from kvclient.stores import Key, open_store
 from kvnode.auth.store import AuthStore
 from kvnode.lease.lessor import Lessor
 from kvnode.mvcc.store import Store
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.snapshots import load
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Point
+from kvtools.backup.restoring import restore_file
+from kvtools.backup.undelete import keys_at
+from kvtools.backup.verify import prove
+from kvtools.stores import Key, open_store
 
 LARGE = b"\xff" * 20_000
 KEYS = {

@@ -3,11 +3,11 @@
 from pathlib import Path
 
 import pytest
-from kvclient.backup.reader import current
-from kvclient.backup.sparing import spare_leader
 from kvclient.client import Client
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
+from kvtools.changes.prefer_follower import spare_leader
+from kvtools.changes.reader import current
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 

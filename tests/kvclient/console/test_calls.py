@@ -10,16 +10,16 @@ from contextlib import aclosing, suppress
 import pytest
 from kvclient.aio import Client
 from kvclient.connection import ConnectionOptions
-from kvclient.console import access, edits, leases, records, scans, tree
-from kvclient.console import store as store_module
-from kvclient.console.members import Members, health
-from kvclient.console.messages import Answers, Json, RefusedError, from_wire
-from kvclient.console.store import Store, merged
 from kvclient.errors import NoSpaceError, PermissionDeniedError
 from kvclient.keys import KeyRange, prefix
 from kvclient.tokens import Credentials
 from kvclient.txn import op_put
 from kvtest.processes import ClusterProcesses
+from kvtools.console import access, edits, leases, records, scans, tree
+from kvtools.console import store as store_module
+from kvtools.console.members import Members, health
+from kvtools.console.messages import Answers, Json, RefusedError, from_wire
+from kvtools.console.store import Store, merged
 
 PATIENT = {"timeout_s": 60, "dial_timeout_s": 60}
 

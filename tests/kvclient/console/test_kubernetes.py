@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 from kvclient import Client
-from kvclient.console.kubernetes import decode
 from kvtest.kubernetes_samples import SAMPLES, recorded
 from kvtest.operator.apiserver import binaries_present, running_api_server
 from kvtest.processes import ClusterProcesses
+from kvtools.console.kubernetes import decode
 
 #: Objects that the API server creates by itself, by their folder in the store.
 BUILT_IN = {

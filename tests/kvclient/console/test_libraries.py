@@ -5,7 +5,7 @@ import tomllib
 
 from kvtest.documents import ROOT
 
-CONSOLE = ROOT / "node/kvclient/console"
+CONSOLE = ROOT / "node/kvtools/console"
 VENDOR = CONSOLE / "static/vendor"
 
 

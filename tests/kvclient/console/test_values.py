@@ -3,10 +3,10 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kvclient.console.differences import compare
-from kvclient.console.kubernetes import decode
-from kvclient.console.values import View, show
 from kvtest.kubernetes_samples import recorded
+from kvtools.console.differences import compare
+from kvtools.console.kubernetes import decode
+from kvtools.console.values import View, show
 
 STORED = recorded()
 POD = STORED["/registry/pods/shop/checkout-0"]

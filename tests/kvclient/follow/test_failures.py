@@ -12,7 +12,6 @@ from kvclient.aio import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
-from kvclient.follow.follower import Follower
 from kvclient.keys import everything
 from kvclient.methods import ALARM
 from kvclient.tokens import Credentials
@@ -24,6 +23,7 @@ from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
 from kvtest.following import caught_up, contents, eventually, following, last_steps
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
+from kvtools.migrate.follower import Follower
 
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pyrage
 import pytest
 import zstandard
-from kvclient.stores import DamagedError, Key, WrongKeyError, pack, unpack
+from kvtools.stores import DamagedError, Key, WrongKeyError, pack, unpack
 
 KEY = Key.generate()
 CONTENT = random.Random(1).randbytes(200_000) + bytes(3_000_000)

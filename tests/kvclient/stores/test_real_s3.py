@@ -14,12 +14,12 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from kvclient.client import Client
-from kvclient.stores import DeniedError, Key, MissingError, StoreOptions, open_store, pack, unpack
 from kvtest.archives import back_up_and_restore
 from kvtest.buckets import use_dummy_credentials
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, wait_until
 from kvtest.programs import program
+from kvtools.stores import DeniedError, Key, MissingError, StoreOptions, open_store, pack, unpack
 
 pytestmark = pytest.mark.nightly
 

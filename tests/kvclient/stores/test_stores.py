@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kvclient.stores import DeniedError, MissingError, Store, StoreError, StoreOptions, open_store
-from kvclient.stores.clouds import connect
 from kvtest.buckets import BUCKET, MockBucket, mock_bucket, use_dummy_credentials
 from kvtest.ports import free_port
+from kvtools.stores import DeniedError, MissingError, Store, StoreError, StoreOptions, open_store
+from kvtools.stores.clouds import connect
 
 LARGE = random.Random(1).randbytes(1_000_003) * 26
 

@@ -15,12 +15,7 @@ from typing import Any
 
 import pytest
 from kvclient.aio import Client
-from kvclient.backup.archiver import Settings
-from kvclient.backup.catalog import time_text
-from kvclient.backup.retention import Retention
-from kvclient.backup.schedule import Schedule
 from kvclient.errors import CompactedError
-from kvclient.stores import Key, StoreOptions
 from kvoperator.agent.archiver import ArchiverService
 from kvoperator.agent.main import add_commands
 from kvoperator.clients.archiver import ask_archiver
@@ -35,6 +30,11 @@ from kvtest.operator.archiver import BACKUP
 from kvtest.operator.world import World
 from kvtest.ports import free_port
 from kvtest.processes import MemberProcess
+from kvtools.backup.archiver import Settings
+from kvtools.backup.catalog import time_text
+from kvtools.backup.retention import Retention
+from kvtools.backup.schedule import Schedule
+from kvtools.stores import Key, StoreOptions
 
 pytestmark = pytest.mark.slow
 

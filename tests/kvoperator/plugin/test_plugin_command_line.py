@@ -11,13 +11,13 @@ from pathlib import Path
 
 import click
 import pytest
-from kvclient.cli.app import kvctl
-from kvclient.cli.session import CommandFailedError
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.app import OWN_COMMANDS, plugin, run
 from kvoperator.plugin.private_files import in_memory, in_passing_folder
 from kvtest.documents import ROOT
 from kvtest.plugin import Plugin
+from kvtools.ctl.app import kvctl
+from kvtools.ctl.session import CommandFailedError
 
 
 @pytest.fixture(autouse=True)

@@ -6,15 +6,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from kvclient.backup.archive import Archive
-from kvclient.backup.archiver import Archiver, Settings
-from kvclient.backup.catalog import Point
-from kvclient.backup.proving import prove
-from kvclient.backup.restoring import restore_file
-from kvclient.backup.retention import Retention
-from kvclient.backup.schedule import Schedule
 from kvclient.client import Client
-from kvclient.stores import Key, Store
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.catalog import Point
+from kvtools.backup.restoring import restore_file
+from kvtools.backup.retention import Retention
+from kvtools.backup.schedule import Schedule
+from kvtools.backup.verify import prove
+from kvtools.stores import Key, Store
 
 NEVER = Schedule("0 0 29 2 *")
 """With the default schedule, a test that runs at midnight would find one more snapshot."""

@@ -9,7 +9,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import dataclass
 from unittest import mock
 
-from kvclient.cli.app import run
+from kvtools.ctl.app import run
 
 __all__ = ["Finished", "call_kvctl", "run_client", "run_kvctl"]
 

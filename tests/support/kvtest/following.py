@@ -12,10 +12,10 @@ from typing import Any, Self
 from kvclient.aio import Client
 from kvclient.errors import KvClientError
 from kvclient.follow import control
-from kvclient.follow.follower import Follower
-from kvclient.follow.steps import Steps
 from kvclient.keys import everything
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvtools.migrate.follower import Follower
+from kvtools.migrate.steps import Steps
 
 __all__ = ["FollowerProcess", "caught_up", "contents", "eventually", "following", "last_steps"]
 

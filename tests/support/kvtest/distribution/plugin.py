@@ -41,6 +41,7 @@ def build_plugin(release: Release) -> None:
         *(work / "venv/bin/pyinstaller", "--name=kubectl-kv", "--noupx"),
         # Commands are imported when they are used, and the console has static files.
         "--collect-all=kvclient",
+        "--collect-all=kvtools",
         "--collect-submodules=kvnode",
         "--collect-submodules=kvoperator.plugin",
         "--recursive-copy-metadata=kvcluster",  # for the licenses, and the SBOM

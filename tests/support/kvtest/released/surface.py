@@ -17,11 +17,11 @@ import click
 import kvclient
 import kvnode.pb
 import yaml
-from kvclient.cli.app import kvctl
 from kvnode.rpc.gateway.routes import METHOD_OF_PATH
 from kvoperator.base.metrics import Metrics as OperatorMetrics
 from kvoperator.plugin.app import plugin
 from kvtest.processes import ClusterProcesses
+from kvtools.ctl.app import kvctl
 
 __all__ = ["RECORD", "broken", "surface"]
 

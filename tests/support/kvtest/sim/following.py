@@ -12,7 +12,6 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
-from kvclient.follow.filling import fill_requests
 from kvnode.apply.applier import Applier
 from kvnode.apply.changes import Change, Kind, encode_events, encode_leases
 from kvnode.apply.commands import CommandKind
@@ -38,6 +37,7 @@ from kvtest.members.called_services import Call
 from kvtest.members.state_machine import StateMachine
 from kvtest.raft.invariants import InvariantBrokenError
 from kvtest.sim.process import Process
+from kvtools.migrate.filling import fill_requests
 
 if TYPE_CHECKING:
     from kvtest.sim.world import SimWorld

@@ -18,7 +18,6 @@ from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from kvclient.follow import filling
 from kvnode.api.services.maintenance import MaintenanceService
 from kvnode.apply import applier, copying, writes
 from kvnode.apply.genesis import write_genesis
@@ -40,6 +39,7 @@ from kvnode.storage.index_file import IndexFileWriter
 from kvtest.sim.loop import SimThread, running_process
 from kvtest.sim.network import id_of_url
 from kvtest.sim.probes import ErrorLog, WatchedNode, WatchedProposals, WatchedReplica
+from kvtools.migrate import filling
 
 if TYPE_CHECKING:
     from kvtest.sim.world import SimWorld

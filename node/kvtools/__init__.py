@@ -1,0 +1,1 @@
+"""The programs that are built on `kvclient`: kvctl, the console, backups and moves."""

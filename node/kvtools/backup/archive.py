@@ -1,0 +1,188 @@
+"""Reads and writes the files of an archive.  docs/reference/backup-archive.md describes them.
+
+All calls block.  A file's SHA-256 is in its name or in its manifest, so damage is found without the key.
+"""
+
+import hashlib
+import json
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import islice
+from typing import Final, NamedTuple
+
+from kvnode.backup.changes import Change, Hash, decode_changes
+
+from kvtools.backup.catalog import Catalog, Segment, Snapshot
+from kvtools.backup.retention import Retention, files_before
+from kvtools.changes.errors import DamagedFileError, ForeignArchiveError
+from kvtools.changes.threads import map_ahead
+from kvtools.stores import DamagedError, Key, MissingError, Store, WrongKeyError, pack, suffix, unpack
+
+__all__ = ["Archive", "Manifest", "Progress"]
+
+#: Is called with the bytes that are done and the bytes that remain.
+Progress = Callable[[int, int], None] | None
+
+_DIGEST_DIGITS: Final = 32
+
+
+class Manifest(NamedTuple):
+    """What is known about a complete snapshot."""
+
+    file: str
+    size_bytes: int
+    sha256: str
+    #: The cluster's hash at the snapshot's revision, unless a compaction came first.
+    hash: Hash | None
+    #: CRC-32 of the events of that revision, or 0 if they are unknown.
+    fingerprint: int = 0
+
+
+class Archive:
+    """The backups of one cluster.  New files are encrypted if there is a key."""
+
+    def __init__(self, store: Store, key: Key | None = None) -> None:
+        self.store, self._key = store, key
+        self.has_key = key is not None
+        #: False if the key is a public one, which only writes.
+        self.can_read = key is None or bool(key.identities)
+
+    def catalog(self, cluster_id: int | None = None) -> Catalog:
+        """List the archive.  A writer gives its ``cluster_id``, which must be the archive's."""
+        catalog = Catalog(self.store.scan())
+        if any(window.lacks_files for window in islice(catalog.windows(), 1)):
+            # Of the files that are added while a folder is listed, any may be left out.  The second listing
+            # has all up to the first one's end.
+            catalog = Catalog(self.store.scan()).until(catalog.segments[-1].number)
+        if cluster_id is not None and catalog.cluster_id not in (None, cluster_id):
+            raise ForeignArchiveError(
+                f"{self.store} has the backups of cluster {catalog.cluster_id:x}, and this is cluster"
+                f" {cluster_id:x}; give each cluster, also a restored one, a folder of its own"
+            )
+        return catalog
+
+    # Writing.
+
+    def put_snapshot_data(
+        self, cluster_id: int, snapshot: Snapshot, pieces: Iterable[bytes], size_hint: int
+    ) -> Manifest:
+        name = f"{snapshot.stem(cluster_id)}.snapshot{suffix(self._key)}"
+        digest = hashlib.sha256()
+
+        def stored() -> Iterator[bytes]:
+            for piece in pack(pieces, self._key):
+                digest.update(piece)
+                yield piece
+
+        size_bytes = self.store.put(name, stored(), size_hint=size_hint)
+        return Manifest(name, size_bytes, digest.hexdigest(), None)
+
+    def put_manifest(self, snapshot: Snapshot, manifest: Manifest) -> Snapshot:
+        data = json.dumps({**manifest._asdict(), "hash": manifest.hash and manifest.hash._asdict()}).encode()
+        name = f"{manifest.file.partition('.')[0]}-{_digest(data)}.json"
+        self.store.put(name, data)
+        return snapshot._replace(name=name)
+
+    def pack_segment(self, cluster_id: int, segment: Segment, changes: Iterable[bytes]) -> tuple[str, bytes]:
+        """Return name and content of a segment's file.  An upload that is repeated must use the same."""
+        data = b"".join(pack([b"".join(changes)], self._key))
+        return f"{segment.stem(cluster_id)}-{_digest(data)}{suffix(self._key)}", data
+
+    def prune(self, retention: Retention, now_ms: int, catalog: Catalog | None = None) -> list[str]:
+        """Delete the files that are no longer needed, by default after a new listing.  Return their names.
+
+        Raises:
+            DamagedFileError: The snapshot that would replace the older ones is damaged, so they stay.
+        """
+        catalog = catalog or self.catalog()
+        kept = retention.oldest_kept(catalog, now_ms)
+        if kept is None or not (names := files_before(catalog, kept)):
+            return []
+        self.check(kept)
+        # An interrupted deletion must leave no snapshot that seems usable but isn't.
+        manifests = sum(name.endswith(".json") for name in names)
+        for name in names[:manifests]:
+            self.store.delete(name)
+        for _ in map_ahead(self.store.delete, names[manifests:], lambda _: 0):
+            pass
+        return names
+
+    # Reading.  Each raises DamagedFileError.
+
+    def manifest(self, snapshot: Snapshot) -> Manifest:
+        fields = json.loads(self._read(snapshot.name))
+        found = fields["hash"] and Hash(**fields["hash"])
+        return Manifest(fields["file"], fields["size_bytes"], fields["sha256"], found, fields["fingerprint"])
+
+    def snapshot(self, snapshot: Snapshot, on_progress: Progress = None) -> Iterator[bytes]:
+        """Yield a snapshot's bytes.  Damage may show only at the end."""
+        manifest = self.manifest(snapshot)
+        with _blaming(snapshot.name):
+            stored = self._stored(snapshot, manifest, on_progress)
+            yield from unpack(stored, self._key, name=self.store.url(manifest.file))
+
+    def stored_segment(self, segment: Segment) -> bytes:
+        return self._read(segment.name)
+
+    def changes(self, segment: Segment, stored: bytes) -> Iterator[Change]:
+        """Yield the changes in what `stored_segment` has returned."""
+        url = self.store.url(segment.name)
+        with _blaming(segment.name):
+            try:
+                yield from decode_changes(unpack([stored], self._key, name=url))
+            except ValueError as error:
+                raise DamagedFileError(segment.name, f"{url} is damaged: {error}") from error
+
+    def check(self, file: Snapshot | Segment) -> None:
+        """Read a snapshot or a segment, and compare its checksum."""
+        if isinstance(file, Segment):
+            self._read(file.name)
+        else:
+            for _ in self._stored(file, self.manifest(file), None):
+                pass
+
+    def problem_of(self, snapshot: Snapshot, *, tries_key: bool) -> str:
+        """Return why a snapshot can't be used, if that shows without reading all of it.
+
+        With ``tries_key`` this reads its beginning, unless the key is a public one.
+        """
+        try:
+            if not self.store.exists(file := self.manifest(snapshot).file):
+                return f"{self.store.url(file)} does not exist"
+            if tries_key and self.can_read:
+                next(self.snapshot(snapshot), None)
+        except DamagedFileError as error:
+            return str(error)
+        return ""
+
+    def _read(self, name: str) -> bytes:
+        with _blaming(name):
+            data = self.store.read(name)
+        if _digest(data) != name.rpartition("-")[2][:_DIGEST_DIGITS]:
+            raise DamagedFileError(name, f"{self.store.url(name)} is damaged: its SHA-256 doesn't match")
+        return data
+
+    def _stored(self, snapshot: Snapshot, manifest: Manifest, on_progress: Progress) -> Iterator[bytes]:
+        digest, done = hashlib.sha256(), 0
+        with _blaming(snapshot.name):
+            for piece in self.store.get(manifest.file):
+                digest.update(piece)
+                done += len(piece)
+                if on_progress is not None:
+                    on_progress(done, manifest.size_bytes - done)
+                yield piece
+        if digest.hexdigest() != manifest.sha256:
+            url = self.store.url(manifest.file)
+            raise DamagedFileError(snapshot.name, f"{url} is damaged: its SHA-256 doesn't match")
+
+
+def _digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:_DIGEST_DIGITS]
+
+
+@contextmanager
+def _blaming(name: str) -> Iterator[None]:
+    try:
+        yield
+    except (DamagedError, MissingError, WrongKeyError) as error:
+        raise DamagedFileError(name, str(error)) from error

@@ -1,0 +1,46 @@
+"""Cron schedules with a time zone."""
+
+from datetime import UTC, datetime
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from cronsim import CronSim, CronSimError
+
+from kvtools.backup.clock import is_ahead
+
+__all__ = ["Schedule"]
+
+
+class Schedule:
+    """A cron expression such as ``0 3 * * *``.
+
+    Raises:
+        ValueError: The expression or the time zone is wrong.
+    """
+
+    def __init__(self, expression: str, time_zone: str = "UTC") -> None:
+        self._expression = expression
+        try:
+            self._zone = ZoneInfo(time_zone)
+        except (ZoneInfoNotFoundError, ValueError, OSError):
+            raise ValueError(f"{time_zone!r} is not a time zone such as Europe/Berlin") from None
+        try:
+            next(CronSim(expression, datetime.now(UTC)))
+        except (CronSimError, StopIteration) as error:
+            problem = str(error) or "it never matches"
+            raise ValueError(
+                f"{expression!r} is not a cron schedule such as '0 3 * * *': {problem}"
+            ) from None
+
+    def wait_s(self, last_ms: int, now_ms: int) -> float:
+        """Return the time until the next run.  It is due at once if the last one's time is 0 or was wrong."""
+        return 0 if not last_ms or is_ahead(last_ms, now_ms) else (self.due_ms(last_ms) - now_ms) / 1000
+
+    def due_ms(self, last_ms: int) -> int:
+        """Return when the run after the one at ``last_ms`` is due.
+
+        After missed runs that is in the past, and the run that makes up for them moves it into the future.
+        """
+        last = datetime.fromtimestamp(last_ms // 1000, self._zone)
+        # In the hour that is repeated when summer time ends, cronsim may name a time in the first one.
+        times_ms = (int(due.timestamp()) * 1000 for due in CronSim(self._expression, last))
+        return next(due_ms for due_ms in times_ms if due_ms > last_ms)

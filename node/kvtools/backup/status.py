@@ -1,0 +1,68 @@
+"""What an archiver is told to do, and how it is doing."""
+
+import logging
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from kvclient.errors import KvClientError
+
+from kvtools.backup.catalog import Catalog, Snapshot
+from kvtools.backup.retention import Retention
+from kvtools.backup.schedule import Schedule
+from kvtools.changes.errors import BackupError
+from kvtools.stores import StoreError
+
+__all__ = ["FAILURES", "Settings", "Status"]
+
+logger = logging.getLogger(__name__)
+
+#: What a job reports and tries again.
+FAILURES: Final = (BackupError, KvClientError, StoreError, OSError)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """What an archiver does."""
+
+    schedule: Schedule = field(default_factory=lambda: Schedule("0 0 * * *"))
+    is_continuous: bool = False
+    retention: Retention = field(default_factory=Retention)
+    #: Prove the archive, and delete nothing while that fails.
+    proves: bool = False
+    #: When to prove it.  None: after each snapshot.
+    proof_schedule: Schedule | None = None
+    scratch: Path | None = None
+    #: Time between segments, and between polls for leases and users.
+    interval_s: float = 4.0
+    #: Time between the hashes that proofs compare with.
+    hash_interval_s: float = 3600.0
+
+
+@dataclass(slots=True)
+class Status:
+    """How an archiver is doing.  Times are since 1970; 0 means never."""
+
+    snapshot: Snapshot | None = None
+    #: The archive doesn't record proofs.  A caller that does may set this before the archiver runs.
+    proven_ms: int = 0
+    #: The last listing: from the start, or after a snapshot or a deletion.
+    catalog: Catalog | None = None
+    #: The last revision in a stored segment, and that segment's time.
+    revision: int = 0
+    stored_ms: int = 0
+    #: The store has all changes up to this time, so the time since then is the archive's lag.
+    complete_ms: int = 0
+    #: How often a compaction has outrun the archiver.
+    gaps: int = 0
+    #: The last error of each job that is failing.
+    errors: dict[str, str] = field(default_factory=dict)
+
+    def note_failure(self, job: str, error: Exception) -> None:
+        if job not in self.errors:
+            logger.warning("%s failed: %s", job, error)
+        self.errors[job] = str(error)
+
+    def note_success(self, job: str) -> None:
+        if self.errors.pop(job, None) is not None:
+            logger.info("%s works again", job)

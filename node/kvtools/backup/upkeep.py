@@ -1,0 +1,86 @@
+"""Proves an archive and deletes its old files.  One task does both, so a proof never misses a file."""
+
+import asyncio
+import logging
+import time
+from typing import Final
+
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Catalog
+from kvtools.backup.status import FAILURES, Settings, Status
+from kvtools.backup.verify import prove
+from kvtools.changes.reader import now_ms
+from kvtools.changes.threads import in_thread, wait_for_event
+
+__all__ = ["Upkeep"]
+
+logger = logging.getLogger(__name__)
+
+_FIRST_RETRY_S: Final = 60.0
+_MAX_RETRY_S: Final = 3600.0
+
+
+class Upkeep:
+    """The work that follows snapshots."""
+
+    def __init__(self, archive: Archive, settings: Settings, status: Status) -> None:
+        self._archive, self._settings, self._status = archive, settings, status
+        #: Set this after each snapshot.
+        self.has_new_snapshot = asyncio.Event()
+
+    async def run_once(self) -> None:
+        """Prove the archive if the settings say so, and apply the retention."""
+        await self._prune(await self._prove() if self._settings.proves else None)
+
+    async def run(self) -> None:
+        """Work until cancelled.  A failed deletion is repeated after the next snapshot or proof."""
+        settings, status = self._settings, self._status
+        is_unproven = status.snapshot is not None and status.proven_ms < status.snapshot.time_ms
+        retry_at_s, retry_s = 0.0, _FIRST_RETRY_S
+        while True:
+            is_new = self.has_new_snapshot.is_set()
+            self.has_new_snapshot.clear()
+            is_unproven |= is_new
+            wait_s, proven = _MAX_RETRY_S, None
+            if settings.proves and status.snapshot is not None:
+                if "proof" in status.errors:
+                    wait_s = 0 if is_new else retry_at_s - time.monotonic()
+                elif settings.proof_schedule is not None:
+                    wait_s = settings.proof_schedule.wait_s(status.proven_ms, now_ms())
+                elif is_unproven:
+                    wait_s = 0
+            if wait_s <= 0:
+                try:
+                    proven = await self._prove()
+                except FAILURES as error:
+                    status.note_failure("proof", error)
+                    retry_at_s, retry_s = time.monotonic() + retry_s, min(2 * retry_s, _MAX_RETRY_S)
+                else:
+                    status.note_success("proof")
+                    is_unproven, retry_s = False, _FIRST_RETRY_S
+            if (is_new or proven) and "proof" not in status.errors:
+                try:
+                    await self._prune(proven)
+                except FAILURES as error:
+                    status.note_failure("prune", error)
+                else:
+                    status.note_success("prune")
+            elif wait_s > 0:
+                await wait_for_event(self.has_new_snapshot, min(wait_s, _FIRST_RETRY_S / 2))
+
+    async def _prove(self) -> Catalog:
+        """Prove what retention will keep, or one damaged file would prevent all deletions, also its own."""
+        catalog = await in_thread(self._archive.catalog)
+        kept = self._settings.retention.oldest_kept(catalog, now_ms())
+        rest = catalog if kept is None else catalog.since(kept)
+        proof = await in_thread(lambda: prove(self._archive, catalog=rest, scratch=self._settings.scratch))
+        self._status.proven_ms = now_ms()
+        logger.info("restored revision %d, and its hash is the cluster's", proof.restored_revision)
+        return catalog
+
+    async def _prune(self, proven: Catalog | None) -> None:
+        if deleted := await in_thread(
+            lambda: self._archive.prune(self._settings.retention, now_ms(), proven)
+        ):
+            logger.info("deleted %d old files", len(deleted))
+            self._status.catalog = await in_thread(self._archive.catalog)

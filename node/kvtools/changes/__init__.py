@@ -1,0 +1,1 @@
+"""Reads a store's snapshot and its stream of changes, for backups and for moves."""

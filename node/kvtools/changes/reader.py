@@ -1,0 +1,280 @@
+"""Makes the stream of changes from any server with etcd's API.
+
+A watch of all keys gives the revisions.  Leases, users and the compaction mark have no revision, so they are
+polled.  The result of a poll enters the stream after all revisions that preceded the poll.  So a lease never
+ends before its keys are deleted.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
+from contextlib import asynccontextmanager, suppress
+from itertools import groupby
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from kvclient.client import Client
+from kvclient.errors import CompactedError, KvClientError
+from kvclient.keys import everything
+from kvclient.methods import ROLE_LIST, USER_LIST
+from kvclient.watch import WatchBatch, Watcher
+from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Kind, encode_events, encode_leases, encode_records
+from kvnode.backup.replay import auth_state
+from kvnode.pb.rpc_pb2 import AuthRoleListRequest, AuthUserListRequest, ResponseHeader
+from kvnode.status import StatusCode
+
+from kvtools.changes.download import read_users
+from kvtools.changes.errors import BackupError, ForeignArchiveError
+
+__all__ = ["ChangeReader", "current", "events_at", "now_ms"]
+
+T = TypeVar("T")
+
+#: How many leases to ask about at once.
+_PARALLEL_CALLS: Final = 64
+#: Give up on a watch that lacks revisions and sends nothing for this long.
+_STALL_S: Final = 30.0
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+async def current(client: Client) -> ResponseHeader:
+    """Return the cluster's ID and its revision, which includes every finished write."""
+    return (await client.range(b"\0", count_only=True)).header
+
+
+async def events_at(client: Client, revision: int, *, is_serializable: bool = False) -> bytes | None:
+    """Return the encoded events of a revision: none if it is in the future, and None if it is compacted."""
+    if (
+        await client.range(b"\0", count_only=True, is_serializable=is_serializable)
+    ).header.revision < revision:
+        return b""
+    try:
+        # A compaction at exactly this revision may have dropped some of its events.
+        await client.range(b"\0", revision=revision - 1, count_only=True, is_serializable=is_serializable)
+        async with client.watch(everything(), start_revision=revision) as watcher:
+            batch = await _next(watcher, asyncio.get_running_loop().time() + _STALL_S)
+    except CompactedError:
+        return None
+    if batch is None:
+        raise BackupError(f"the watch did not send revision {revision}")
+    return encode_events(event for event in batch.events if event.kv.mod_revision == revision)
+
+
+class ChangeReader:
+    """Reads the changes after ``revision``.  With authentication, the client needs the role root.
+
+    Args:
+        auth: The auth revision and whether authentication is on, if the caller has the users of that state.
+        scratch: The directory for a snapshot of etcd, which is the only way to read its users.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        cluster_id: int,
+        revision: int,
+        *,
+        poll_s: float,
+        auth: tuple[int, bool] | None = None,
+        scratch: Path | None = None,
+    ) -> None:
+        self._client, self._cluster_id, self._poll_s = client, cluster_id, poll_s
+        self._revision = revision
+        #: The TTLs of the leases that the stream has told of.
+        self._leases: dict[int, int] = {}
+        #: The leases that events have used since the last poll began.
+        self._used: set[int] = set()
+        self._auth, self._scratch = auth, scratch
+        self._names: list[str] = []
+        #: How many polls have begun.  Each ends with a PROGRESS.
+        self.polls = 0
+        self._is_poll_due = asyncio.Event()
+        self._wants_whole = True
+        self._compact_revision = 0
+
+    async def changes(self) -> AsyncGenerator[Change, None]:
+        """Yield changes without end.  The server holds back what the caller doesn't take.
+
+        Raises:
+            CompactedError: The next revision was compacted.
+            KvClientError: The cluster failed.  A new reader can go on after the last revision.
+            BackupError: The server skipped a revision, or belongs to another cluster.
+        """
+        loop = asyncio.get_running_loop()
+        async with self._client.watch(everything(), start_revision=self._revision + 1) as watcher:
+            while True:
+                next_poll_s = loop.time() + self._poll_s
+                self.polls += 1
+                self._used.clear()
+                self._is_poll_due.clear()
+                is_whole, self._wants_whole = self._wants_whole, False
+                # Revisions go on meanwhile, because clients of a cluster that follows wait for them.
+                async with _running(self._poll(is_whole)) as polling:
+                    while not polling.done() and (batch := await _next_unless(watcher, polling)):
+                        for change in await self._changes_of(batch):
+                            yield change
+                    listed, granted, others, target = polling.result()
+                while self._revision < target:
+                    if (batch := await _next(watcher, loop.time() + _STALL_S)) is None:
+                        raise BackupError(f"the watch did not send revision {self._revision + 1}")
+                    for change in await self._changes_of(batch):
+                        yield change
+                ended = dict.fromkeys(self._leases.keys() - listed - self._used, 0)
+                self._leases = {
+                    key: ttl_s for key, ttl_s in (self._leases | granted | ended).items() if ttl_s
+                }
+                if is_whole:
+                    yield self._change(Kind.ALL_LEASES, encode_leases(self._leases))
+                elif granted or ended:
+                    yield self._change(Kind.LEASES, encode_leases(granted | ended))
+                for other in (*others, (Kind.PROGRESS, b"")):
+                    yield self._change(*other)
+                async with _running(self._pause(next_poll_s)) as pausing:
+                    while not pausing.done() and (batch := await _next_unless(watcher, pausing)):
+                        for change in await self._changes_of(batch):
+                            yield change
+
+    def poll_now(self, *, is_whole: bool = False) -> int:
+        """Begin the next poll at once, and return its number.
+
+        With ``is_whole``, it asks for the TTLs of known leases too: a lease's ID may have been used again.
+        """
+        self._wants_whole |= is_whole
+        self._is_poll_due.set()
+        return self.polls + 1
+
+    async def _pause(self, until_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(until_s):
+                await self._is_poll_due.wait()
+
+    async def _poll(self, is_whole: bool) -> tuple[set[int], dict[int, int], list[tuple[Kind, bytes]], int]:
+        """Return the leases, the new ones' TTLs, other changes, and a revision that precedes none of them."""
+        await self._current_revision()  # so that the member's list of leases is up to date
+        listed = {lease.ID for lease in (await self._client.lease.list()).leases}
+        granted = await self._ttls(listed if is_whole else listed - self._leases.keys())
+        others = await self._poll_others(is_whole)
+        return listed, granted, others, await self._current_revision()
+
+    def _change(self, kind: Kind, data: bytes) -> Change:
+        return Change(kind, self._revision, now_ms(), data)
+
+    async def _current_revision(self) -> int:
+        reached = self._revision
+        header = await current(self._client)
+        self._check(header)
+        if header.revision < reached:
+            raise ForeignArchiveError(
+                f"the cluster is at revision {header.revision}, but the archive has reached {reached}:"
+                " the cluster was recreated or has lost data, and needs a new archive"
+            )
+        return header.revision
+
+    def _check(self, header: ResponseHeader) -> None:
+        if header.cluster_id != self._cluster_id:
+            raise ForeignArchiveError(
+                f"the endpoints now belong to cluster {header.cluster_id:x}, not to {self._cluster_id:x}"
+            )
+
+    async def _changes_of(self, batch: WatchBatch) -> list[Change]:
+        self._check(batch.response.header)
+        used = {event.kv.lease for event in batch.events} - {0}
+        self._used |= used
+        ttls_s = await self._ttls(used - self._leases.keys())
+        changes = []
+        for revision, group in groupby(batch.events, lambda event: event.kv.mod_revision):
+            if revision != self._revision + 1:
+                raise BackupError(f"the watch sent revision {revision} after {self._revision}")
+            events = list(group)
+            if used and (new := {event.kv.lease for event in events} - {0} - self._leases.keys()):
+                granted = {lease_id: ttls_s.get(lease_id, UNKNOWN_TTL_S) for lease_id in new}
+                self._leases |= granted
+                changes.append(self._change(Kind.LEASES, encode_leases(granted)))
+            self._revision = revision
+            changes.append(self._change(Kind.EVENTS, encode_events(events)))
+        return changes
+
+    async def _ttls(self, lease_ids: Iterable[int]) -> dict[int, int]:
+        """Return the granted TTLs of those leases that still exist."""
+        wanted, ttls_s = list(lease_ids), {}
+        for start in range(0, len(wanted), _PARALLEL_CALLS):
+            calls = map(self._client.lease.time_to_live, wanted[start : start + _PARALLEL_CALLS])
+            ttls_s.update(
+                {life.ID: life.grantedTTL for life in await asyncio.gather(*calls) if life.grantedTTL}
+            )
+        return ttls_s
+
+    async def _poll_others(self, is_whole: bool) -> list[tuple[Kind, bytes]]:
+        found = []
+        if (records := await self._changed_users(is_whole)) is not None:
+            found.append((Kind.USERS, encode_records(records)))
+        if (mark := await self._compaction_mark()) > self._compact_revision:
+            self._compact_revision = mark
+            found.append((Kind.COMPACTION, mark.to_bytes(8, "big", signed=True)))
+        return found
+
+    async def _changed_users(self, is_whole: bool) -> dict[bytes, bytes] | None:
+        """Return the records about users and roles if they may have changed."""
+        calls = self._client.auth
+        try:
+            status = await calls.status()
+        except KvClientError as error:
+            if error.code is not StatusCode.UNIMPLEMENTED:
+                raise
+            # etcd 3.4 doesn't tell its auth revision.  Only new or deleted names show, until a whole poll.
+            users = await self._client.call(USER_LIST, AuthUserListRequest())
+            roles = await self._client.call(ROLE_LIST, AuthRoleListRequest())
+            names = [*users.users, "", *roles.roles]
+            if names == self._names and not is_whole:
+                return None
+            self._names = names
+            return await read_users(self._client, self._scratch) if len(names) > 1 else {}
+        if (auth := (status.authRevision, status.enabled)) == self._auth:
+            return None
+        records = {} if auth == auth_state({}) else await read_users(self._client, self._scratch)
+        self._auth = auth_state(records)
+        return records
+
+    async def _compaction_mark(self) -> int:
+        """Return the mark.  A read tells whether it has moved, and a refused watch tells where."""
+        known = max(self._compact_revision, 1)
+        try:
+            await self._client.range(b"\0", revision=known, count_only=True)
+        except CompactedError:
+            try:
+                async with self._client.watch(b"\0", start_revision=known) as watcher:
+                    await _next(watcher, asyncio.get_running_loop().time() + 1)
+            except CompactedError as error:
+                return error.compact_revision or self._compact_revision
+        return self._compact_revision
+
+
+async def _next(watcher: Watcher, deadline_s: float) -> WatchBatch | None:
+    try:
+        async with asyncio.timeout_at(deadline_s):
+            return await anext(watcher)
+    except TimeoutError:
+        return None
+
+
+async def _next_unless(watcher: Watcher, other: asyncio.Task[Any]) -> WatchBatch | None:
+    """Return the next batch, or None if the other task ends first."""
+    async with _running(watcher.__anext__()) as getting:
+        await asyncio.wait((getting, other), return_when=asyncio.FIRST_COMPLETED)
+        return getting.result() if getting.done() else None
+
+
+@asynccontextmanager
+async def _running(work: Coroutine[Any, Any, T]) -> AsyncIterator[asyncio.Task[T]]:
+    task = asyncio.create_task(work)
+    try:
+        yield task
+    finally:
+        if not task.done():
+            task.cancel()
+            await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # or asyncio logs it

@@ -1,0 +1,84 @@
+"""Finds out what the user may read, and lists users and roles."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from kvclient.errors import KvClientError, PermissionDeniedError
+from kvclient.keys import KeyRange, everything, prefix_end
+from kvnode.pb import auth_pb2
+
+from kvtools.console.messages import Answers, Json, to_wire
+from kvtools.console.store import NO_END, Store, merged
+
+__all__ = ["access", "certificate_user", "learn_permissions"]
+
+
+def certificate_user(cert_file: str | None) -> str:
+    """Return the common name of the client certificate, which is the user if there is no password."""
+    if cert_file is None:
+        return ""
+    from cryptography import x509
+
+    with suppress(OSError, ValueError):  # The client reports what is wrong with the file.
+        subject = x509.load_pem_x509_certificate(Path(cert_file).read_bytes()).subject
+        for name in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME):
+            return str(name.value)
+    return ""
+
+
+async def _is_enabled(store: Store) -> bool:
+    try:
+        return (await store.client.auth.status()).enabled
+    except PermissionDeniedError:
+        return True
+
+
+async def learn_permissions(store: Store) -> None:
+    """Set ``store.readable`` from the user's roles.  Every user may read their own roles."""
+    if not store.user:
+        return
+    readable = [everything()]
+    try:
+        if await _is_enabled(store):
+            roles = (await store.client.auth.user(store.user)).roles
+            if "root" not in roles:
+                granted = [each for role in roles for each in (await store.client.auth.role(role)).perm]
+                ranges = [each for each in granted if each.permType != auth_pb2.Permission.WRITE]
+                readable = merged([KeyRange(each.key, each.range_end) for each in ranges])
+    except KvClientError:
+        return  # The next read fails too, and the page shows why.
+    store.readable = readable
+
+
+def _permission(granted: auth_pb2.Permission) -> Json:
+    key, end = granted.key, granted.range_end
+    if key in (b"", b"\x00") and end == NO_END:
+        shape = "all"
+    else:
+        shape = (
+            "key" if not end else "prefix" if end == prefix_end(key) else "from" if end == NO_END else "range"
+        )
+    kind = auth_pb2.Permission.Type.Name(granted.permType)
+    return {"access": kind, "shape": shape, "first": to_wire(key), "end": to_wire(end)}
+
+
+async def access(store: Store) -> Answers:
+    """Answer with all users and roles, or with the user's own if the others are forbidden."""
+    auth = store.client.auth
+    names: Sequence[str]
+    try:
+        names, role_names, is_own = (await auth.users()).users, list((await auth.roles()).roles), False
+    except PermissionDeniedError:
+        if not store.user:
+            raise
+        names, role_names, is_own = [store.user], list((await auth.user(store.user)).roles), True
+    yield {
+        "is_enabled": await _is_enabled(store),
+        "is_own": is_own,
+        "users": [{"name": name, "roles": list((await auth.user(name)).roles)} for name in names],
+        "roles": [
+            {"name": name, "permissions": [_permission(each) for each in (await auth.role(name)).perm]}
+            for name in role_names
+        ],
+    }

@@ -1,0 +1,116 @@
+"""The calls that a page may make over its WebSocket.
+
+The page sends ``{"id": 1, "call": "folder", "args": {...}}``, and gets ``{"id": 1, "answer": {...}}`` any
+number of times.  A call ends with ``{"id": 1, "end": true}`` or ``{"id": 1, "error": "..."}``.  The page
+stops a call by sending only its ``id``.
+"""
+
+import asyncio
+import inspect
+import json
+import logging
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Any, Final
+
+from aiohttp import WSCloseCode, WSMsgType, web
+from kvclient.errors import KvClientError
+from kvclient.keys import everything
+
+from kvtools.console import access, edits, leases, records, scans, tree
+from kvtools.console.messages import Answers, Json, RefusedError, from_wire
+from kvtools.console.monitor import Monitor
+from kvtools.console.store import Store
+
+__all__ = ["Calls"]
+
+logger = logging.getLogger(__name__)
+
+_READS: Final[tuple[Callable[..., Answers], ...]] = (
+    *(tree.folder, tree.changes, scans.search, scans.usage),
+    *(records.record, records.value, records.raw, records.history, records.difference),
+    *(leases.leases, leases.locks, access.access, edits.weigh),
+)
+_WRITES: Final[tuple[Callable[..., Answers], ...]] = (edits.put, edits.delete)
+
+
+class Calls:
+    """Runs the calls of all pages."""
+
+    def __init__(self, store: Store, monitor: Monitor, *, can_write: bool) -> None:
+        self._store = store
+        self._can_write = can_write
+        self._table: dict[str, Callable[..., Answers]] = {"hello": self._hello, "overview": monitor.overview}
+        self._table |= {call.__name__: partial(call, store) for call in (*_READS, *_WRITES)}
+
+    async def serve(self, socket: web.WebSocketResponse) -> None:
+        """Run a page's calls side by side, and stop them when it leaves."""
+        running: dict[int, asyncio.Task[None]] = {}
+        try:
+            async for message in socket:
+                request = None
+                if message.type is WSMsgType.TEXT:
+                    with suppress(ValueError, RecursionError):
+                        request = json.loads(message.data)
+                if not isinstance(request, dict) or not isinstance(request.get("id"), int):
+                    await socket.close(code=WSCloseCode.UNSUPPORTED_DATA, message=b"expected JSON with an id")
+                    break
+                running = {number: task for number, task in running.items() if not task.done()}
+                if request["id"] in running:
+                    running[request["id"]].cancel()
+                elif "call" in request:
+                    running[request["id"]] = asyncio.create_task(self._answer(socket, request))
+        finally:
+            for task in running.values():
+                task.cancel()
+            await asyncio.gather(*running.values(), return_exceptions=True)
+
+    async def _hello(self) -> Answers:
+        store = self._store
+        await access.learn_permissions(store)
+        is_confined = list(store.readable) != [everything()]
+        yield {"user": store.user, "can_write": self._can_write, "is_confined": is_confined}
+
+    async def _answer(self, socket: web.WebSocketResponse, request: Json) -> None:
+        last: Json = {"end": True}
+        try:
+            async with aclosing(self._start(str(request["call"]), request.get("args", {}))) as answers:
+                async for answer in answers:
+                    await socket.send_json({"id": request["id"], "answer": answer})
+        except ConnectionError:
+            return  # The page has left.
+        except RefusedError as error:
+            last = {"error": str(error)}
+        except KvClientError as error:
+            unclear = "; the change may still have been applied" if error.is_maybe_applied else ""
+            last = {"error": error.text + unclear}
+        except Exception as error:
+            logger.exception("the call %s failed", request["call"])
+            last = {"error": f"the console failed: {error!r}"}
+        with suppress(ConnectionError):
+            await socket.send_json({"id": request["id"], **last})
+
+    def _start(self, name: str, arguments: Any) -> Answers:
+        call = self._table.get(name)
+        if call is None:
+            raise RefusedError(f"there is no call {name!r}")
+        if not self._can_write and name in (write.__name__ for write in _WRITES):
+            raise RefusedError("the console is read-only; start it with --write")
+        signature = inspect.signature(call)
+        try:
+            given = signature.bind(**arguments).arguments
+        except TypeError as error:
+            raise RefusedError(f"{name}: {error}") from None
+        return call(**{each: _checked(signature.parameters[each], value) for each, value in given.items()})
+
+
+def _checked(parameter: inspect.Parameter, value: Any) -> Any:
+    """Return an argument in the type that its parameter is annotated with."""
+    kind = parameter.annotation
+    if kind is bytes and isinstance(value, str):
+        with suppress(UnicodeEncodeError):
+            return from_wire(value)
+    elif type(value) is kind and (kind is not int or 0 <= value < 2**62):
+        return value
+    raise RefusedError(f"the argument {parameter.name} is not a valid {kind.__name__}")

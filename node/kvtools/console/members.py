@@ -1,0 +1,142 @@
+"""Asks the members for their status, and judges the cluster's health from the answers."""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.cluster import role_of
+from kvclient.errors import KvClientError, PermissionDeniedError
+from kvnode.pb import rpc_pb2
+
+from kvtools.console.messages import Json, hex_id
+
+__all__ = ["Members", "health"]
+
+# With the pause between two rounds, even a frozen leader is noticed within two seconds.
+_TIMEOUT_S: Final = 1.0
+_ALARM: Final = re.compile(r"alarm:\s*(\w+)")
+_SILENT: Final = ("no answer", "not started")
+
+_Answer = rpc_pb2.StatusResponse | KvClientError
+
+
+class Members:
+    """The members, and the endpoints at which they answer.
+
+    The user's endpoints come first, because the addresses that members advertise may be unreachable from
+    here, as behind a port-forward.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._listed: Sequence[rpc_pb2.Member] = ()
+        self._ids: dict[str, int] = {}
+        self.cluster_id = 0
+        self.revision = 0
+
+    async def ask(self) -> list[Json]:
+        """Return a row for each member."""
+        asked = list(self._client.endpoints)
+        reached = {self._ids.get(endpoint) for endpoint in asked}
+        others = (url for each in self._listed if each.ID not in reached for url in each.clientURLs)
+        asked = list(dict.fromkeys([*asked, *others]))
+        is_first = not self._listed
+        _, found = await asyncio.gather(self._list(), asyncio.gather(*map(self._status, asked)))
+        if is_first and self._listed:
+            return await self.ask()
+        answers = dict(zip(asked, found, strict=True))
+        statuses = [answer for answer in found if isinstance(answer, rpc_pb2.StatusResponse)]
+        self.revision = max([each.header.revision for each in statuses], default=self.revision)
+        # A deposed leader may not know it yet.  The answers with the highest term do.
+        newest = max(statuses, key=lambda each: (each.raftTerm, each.leader != 0), default=None)
+        commit_index = max((each.raftIndex for each in statuses), default=0)
+        return [
+            self._row(member, answers, newest.leader if newest else 0, commit_index)
+            for member in sorted(self._listed, key=lambda member: (member.name, member.ID))
+        ]
+
+    async def _list(self) -> None:
+        with suppress(KvClientError):  # The last list stays, and `health` shows why a read fails.
+            # Not linearizable, because the list matters most when there is no quorum.
+            listed = await self._client.cluster.list_members(is_linearizable=False, timeout_s=_TIMEOUT_S)
+            self._listed, self.cluster_id = listed.members, listed.header.cluster_id
+
+    async def _status(self, endpoint: str) -> _Answer:
+        try:
+            status = await self._client.maintenance.status(endpoint, timeout_s=_TIMEOUT_S)
+        except ValueError as error:
+            return KvClientError(str(error))
+        except PermissionDeniedError as error:
+            with suppress(KvClientError):  # Any answer tells which member this is.
+                listed = await self._client.cluster.list_members(
+                    is_linearizable=False, endpoint=endpoint, timeout_s=_TIMEOUT_S
+                )
+                self._ids[endpoint] = listed.header.member_id
+            return error
+        except KvClientError as error:
+            return error
+        if self.cluster_id and status.header.cluster_id != self.cluster_id:
+            return KvClientError("a member of another cluster answers at this address")
+        self._ids[endpoint] = status.header.member_id
+        return status
+
+    def _row(
+        self, member: rpc_pb2.Member, answers: dict[str, _Answer], leader: int, commit_index: int
+    ) -> Json:
+        own = [each for each in answers if self._ids.get(each) == member.ID]
+        own += [each for each in member.clientURLs if each in answers and each not in self._ids]
+        endpoint = min(own, key=lambda each: isinstance(answers[each], KvClientError), default="")
+        answer = answers.get(endpoint)
+        row = {
+            "id": hex_id(member.ID),
+            "name": member.name,
+            "endpoint": endpoint or next(iter(member.clientURLs), ""),
+            "is_learner": member.isLearner,
+            "is_reader": member.isReader,
+        }
+        if not member.clientURLs:
+            return row | {"role": "not started"}
+        if isinstance(answer, PermissionDeniedError):
+            return row | {"role": "running", "note": "Your user may not read the status of members."}
+        if answer is None:
+            return row | {"role": "no answer", "note": "another member answers at its address"}
+        if isinstance(answer, KvClientError):
+            return row | {"role": "no answer", "note": answer.text}
+        return row | {
+            "role": role_of(member, leader),
+            "version": answer.version,
+            "term": answer.raftTerm,
+            "lag": max(commit_index - answer.raftAppliedIndex, 0),
+            "size": answer.dbSize,
+            "size_in_use": answer.dbSizeInUse,
+            "quota": answer.dbSizeQuota,
+            "alarms": sorted({name for text in answer.errors for name in _ALARM.findall(text)}),
+            "note": "; ".join(text for text in answer.errors if not _ALARM.search(text)),
+        }
+
+
+def health(rows: Sequence[Json], failure: str) -> Json:
+    """Return a level (good, warning or bad), a title and one sentence.  ``failure`` is that of a read."""
+    answering = sum(row["role"] not in _SILENT for row in rows)
+    count = f"{answering} of {len(rows)} members answer." if len(rows) > 1 else "The only member answers."
+    voters = [row for row in rows if not row["is_learner"]]
+    answering_voters = sum(row["role"] not in _SILENT for row in voters)
+    if answering < len(rows) and any(row.get("is_reader") for row in rows):
+        count = f"{count[:-1]} ({answering_voters} of {len(voters)} voters)."
+    if not answering:
+        reason = failure or next((row["note"] for row in rows if "note" in row), "")
+        return {"level": "bad", "title": "Unreachable", "text": reason}
+    has_leader = any(row["role"] in ("leader", "running") for row in rows)
+    if failure:
+        title = "Not serving" if has_leader else "No leader"
+        return {"level": "bad", "title": title, "text": f"{count} A read failed: {failure.rstrip('.')}."}
+    if any(row.get("alarms") for row in rows):
+        return {"level": "bad", "title": "Alarm", "text": count}
+    if 2 * answering_voters <= len(voters):
+        count += " The last read worked, so the others may be unreachable only from here."
+    if answering < len(rows) or not has_leader:
+        return {"level": "warning", "title": "Degraded", "text": count}
+    return {"level": "good", "title": "Healthy", "text": count}

@@ -1,0 +1,148 @@
+"""Samples the cluster for the overview, once for all pages, and only while a page is open."""
+
+import asyncio
+import time
+from collections import deque
+from typing import Final
+
+from kvclient.errors import KvClientError, PermissionDeniedError
+
+from kvtools.console.members import Members, health
+from kvtools.console.messages import Answers, Json, hex_id
+from kvtools.console.metrics import Fetch, Metrics, Scraper
+from kvtools.console.store import Store
+
+__all__ = ["Monitor"]
+
+_STATUS_EVERY_S: Final = 0.4
+_SAMPLE_EVERY_S: Final = 1.0
+_PROBE_TIMEOUT_S: Final = 2.0
+_PAUSE_S: Final = 10.0
+_KEPT_SAMPLES: Final = 300
+_KEPT_EVENTS: Final = 20
+
+
+class Monitor:
+    """The state of the members, five minutes of samples, and the latest events."""
+
+    def __init__(self, store: Store, fetch: Fetch) -> None:
+        self._store = store
+        self._scraper = Scraper(fetch)
+        self._members = Members(store.client)
+        self._rows: list[Json] = []
+        self._revision_at = (0, 0.0)
+        self._metrics: dict[str, Metrics] = {}
+        self._failure = ""
+        self._samples: deque[Json] = deque(maxlen=_KEPT_SAMPLES)
+        self._events: deque[Json] = deque(maxlen=_KEPT_EVENTS)
+        self._pages = 0
+        self._is_watched = asyncio.Event()
+        self._updated = asyncio.Event()
+
+    async def run(self) -> None:
+        """Sample until cancelled.  The two loops are apart, so that a slow read delays no status."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._follow_members())
+            tasks.create_task(self._follow_traffic())
+
+    async def overview(self) -> Answers:
+        """Answer after each round with the state, and with the samples that this page doesn't have yet."""
+        self._pages += 1
+        self._is_watched.set()
+        sent_s = 0.0
+        try:
+            while True:
+                await self._updated.wait()
+                samples = [sample for sample in self._samples if sample["time"] > sent_s]
+                sent_s = samples[-1]["time"] if samples else sent_s
+                yield {
+                    "health": health(self._rows, self._failure),
+                    "has_quorum": self._store.has_quorum,
+                    "cluster": hex_id(self._members.cluster_id),
+                    "revision": self._members.revision,
+                    "members": self._rows,
+                    "samples": samples,
+                    "events": list(self._events),
+                }
+        finally:
+            self._pages -= 1
+            if not self._pages:
+                self._is_watched.clear()
+
+    async def _follow_members(self) -> None:
+        while await self._is_watched.wait():
+            rows = await self._members.ask()
+            for row in rows:
+                # etcd before 3.6 has its quota only among its metrics.
+                if row.get("quota") == 0 and row["endpoint"] in self._metrics:
+                    row["quota"] = self._metrics[row["endpoint"]].quota_bytes
+            self._note_events(rows)
+            self._rows = rows
+            if any("term" in row for row in rows):
+                self._revision_at = (self._members.revision, time.monotonic())
+            self._updated.set()
+            self._updated = asyncio.Event()
+            await asyncio.sleep(_STATUS_EVERY_S)
+
+    def _note_events(self, rows: list[Json]) -> None:
+        before = {row["id"]: row for row in self._rows}
+        events = []
+        for row in rows if before else ():
+            name, old = row["name"] or row["id"], before.pop(row["id"], None)
+            if old is None:
+                events.append(("good", f"{name} was added"))
+            elif row["role"] != old["role"]:
+                if row["role"] == "no answer":
+                    events.append(("bad", f"{name} stopped answering"))
+                elif row["role"] == "leader":
+                    events.append(("good", f"{name} leads in term {row['term']}"))
+                elif old["role"] == "no answer":
+                    events.append(("good", f"{name} answers again"))
+        events += [("warning", f"{old['name'] or old['id']} was removed") for old in before.values()]
+        self._events.extendleft({"time": time.time(), "level": level, "text": text} for level, text in events)
+
+    async def _follow_traffic(self) -> None:
+        last_s, last_revision = 0.0, (0, 0.0)
+        while await self._is_watched.wait():
+            due_s = time.monotonic() + _SAMPLE_EVERY_S
+            # One after the other, because writing its metrics delays a member's answer to the probe.
+            sample: Json = {"read_ms": await self._probe(), "time": time.time()}
+            now_s, revision = time.monotonic(), self._revision_at
+            up = [row["endpoint"] for row in self._rows if row["role"] not in ("no answer", "not started")]
+            metrics = await self._scraper.read(up)
+            # After a pause, a rate would be the mean of a time that the chart doesn't show.
+            if now_s - last_s < _PAUSE_S:
+                sample |= _rates(self._metrics, metrics, now_s - last_s)
+            if 0 < revision[1] - last_revision[1] < _PAUSE_S:
+                sample["writes"] = max(revision[0] - last_revision[0], 0) / (revision[1] - last_revision[1])
+            self._samples.append(sample)
+            self._metrics, last_s, last_revision = metrics, now_s, revision
+            await asyncio.sleep(due_s - time.monotonic())
+
+    async def _probe(self) -> float | None:
+        """Return the milliseconds of a linearizable read, which needs a quorum."""
+        key = self._store.readable[0].key if self._store.readable else b""
+        begun_s = time.monotonic()
+        try:
+            await self._store.client.range(key or b"\x00", count_only=True, timeout_s=_PROBE_TIMEOUT_S)
+        except PermissionDeniedError:
+            pass  # The member has answered, as `kvctl endpoint health` counts it too.
+        except KvClientError as error:
+            self._failure, self._store.has_quorum = error.text, False
+            return None
+        self._failure, self._store.has_quorum = "", True
+        return (time.monotonic() - begun_s) * 1000
+
+
+def _rates(before: dict[str, Metrics], now: dict[str, Metrics], elapsed_s: float) -> Json:
+    # The counters of a member that has restarted begin at zero.
+    pairs = [
+        (before[name], new) for name, new in now.items() if name in before and new.reads >= before[name].reads
+    ]
+    if not pairs:
+        return {}
+    reads = sum(new.reads - old.reads for old, new in pairs) - 1  # without the probe
+    syncs_s = [
+        (new.sync_s - old.sync_s) / (new.syncs - old.syncs) for old, new in pairs if new.syncs > old.syncs
+    ]
+    return {"reads": max(reads, 0) / elapsed_s, "sync_ms": max(syncs_s) * 1000 if syncs_s else None}

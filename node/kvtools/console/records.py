@@ -1,0 +1,135 @@
+"""The calls about one key: its record, its value, its history and the differences in it."""
+
+import asyncio
+import base64
+from typing import Final
+
+from kvclient.errors import CompactedError
+from kvnode.pb import kv_pb2
+
+from kvtools.console.differences import compare
+from kvtools.console.messages import Answers, Json, RefusedError, hex_id
+from kvtools.console.store import Store
+from kvtools.console.values import View, as_plain_text, is_secret, show
+
+__all__ = ["difference", "history", "raw", "record", "value"]
+
+_HISTORY_PAGE: Final = 25
+_REPORT_EVERY_S: Final = 0.3
+
+
+def _facts(found: kv_pb2.KeyValue) -> Json:
+    return {
+        "revision": found.mod_revision,
+        "created": found.create_revision,
+        "version": found.version,
+        "lease": hex_id(found.lease),
+        "size": len(found.value),
+    }
+
+
+async def _record_at(store: Store, key: bytes, revision: int) -> kv_pb2.KeyValue | None:
+    """Return the key's record at ``revision``.  Raises CompactedError if it is gone."""
+    try:
+        return next(iter((await store.get(key, revision)).kvs), None)
+    except CompactedError:
+        # A compaction keeps the record that was current, but only later revisions can read it.
+        found = (await store.get(key)).kvs
+        if not found or found[0].mod_revision > revision:
+            found = (await store.get(key, await _compact_revision(store, key))).kvs
+        if not found or found[0].mod_revision > revision:
+            raise
+        return found[0]
+
+
+async def _written_at(store: Store, key: bytes, revision: int) -> bytes:
+    found = await _record_at(store, key, revision)
+    if found is None:
+        raise RefusedError(f"the key doesn't exist at revision {revision}")
+    return found.value
+
+
+async def _compact_revision(store: Store, key: bytes) -> int:
+    """Return the oldest readable revision of a store that was compacted.  Only a watch is told."""
+    try:
+        async with store.client.watch(key, start_revision=1, require_leader=False) as watcher:
+            await anext(watcher)
+    except CompactedError as error:
+        return error.compact_revision or 0
+    return 0
+
+
+async def record(store: Store, key: bytes) -> Answers:
+    """Answer with the key's current record, and again whenever it changes."""
+    response = await store.get(key)
+    start = response.header.revision + 1
+    yield {"record": _facts(response.kvs[0]) if response.kvs else None}
+    async with store.client.watch(key, start_revision=start, require_leader=False) as watcher:
+        latest: asyncio.Queue[kv_pb2.Event] = asyncio.Queue(1)
+
+        async def collect() -> None:
+            async for batch in watcher:
+                if batch.events:
+                    if latest.full():
+                        latest.get_nowait()
+                    latest.put_nowait(batch.events[-1])
+
+        collecting = asyncio.create_task(collect())
+        try:
+            while not (await asyncio.wait([collecting], timeout=_REPORT_EVERY_S))[0]:
+                if latest.full():
+                    event = latest.get_nowait()
+                    is_put = event.type == kv_pb2.Event.PUT
+                    yield {"record": _facts(event.kv) if is_put else None, "revision": event.kv.mod_revision}
+            collecting.result()
+        finally:
+            collecting.cancel()
+
+
+async def value(
+    store: Store,
+    key: bytes,
+    revision: int,
+    form: str = "",
+    reveals: bool = False,
+    has_managed_fields: bool = False,
+    is_whole: bool = False,
+) -> Answers:
+    """Answer with the value as text."""
+    found = await _written_at(store, key, revision)
+    yield await asyncio.to_thread(show, key, found, View(form, reveals, has_managed_fields, is_whole))
+
+
+async def raw(store: Store, key: bytes, revision: int, reveals: bool = False) -> Answers:
+    """Answer with the exact bytes, to download or edit, unless they are masked."""
+    found = await _written_at(store, key, revision)
+    if not reveals and is_secret(key, found):
+        yield {"is_masked": True}
+        return
+    # A text field turns CR LF into LF, so such a value is edited as hex.
+    is_text = b"\r" not in found and as_plain_text(found) is not None
+    yield {"base64": base64.b64encode(found).decode(), "is_text": is_text}
+
+
+async def history(store: Store, key: bytes, revision: int = 0) -> Answers:
+    """Answer with the versions up to ``revision``, newest first, and with the reason why the list ends."""
+    versions: list[Json] = []
+    end = "more"
+    try:
+        while end == "more" and len(versions) < _HISTORY_PAGE:
+            found = await _record_at(store, key, revision)
+            versions += [_facts(found)] if found else []
+            if found is None or found.version == 1:
+                end = "created"
+            else:
+                revision = found.mod_revision - 1
+    except CompactedError:
+        end = "compacted"
+    yield {"versions": versions, "end": end}
+
+
+async def difference(store: Store, key: bytes, old: int, new: int, reveals: bool = False) -> Answers:
+    """Answer with the changed lines between two revisions.  ``old`` is 0 for the time before the key."""
+    before = await _written_at(store, key, old) if old else b""
+    after = await _written_at(store, key, new)
+    yield await asyncio.to_thread(compare, key, before, after, reveals=reveals)

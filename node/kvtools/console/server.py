@@ -1,0 +1,151 @@
+"""Serves the console's page and its WebSocket, and keeps other sites and other users away from them."""
+
+import asyncio
+import ipaddress
+import secrets
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from aiohttp import WSCloseCode, web
+from aiohttp.typedefs import Handler
+from kvclient.client import Client
+
+from kvtools.console.calls import Calls
+from kvtools.console.metrics import Fetch
+from kvtools.console.monitor import Monitor
+from kvtools.console.store import Store
+
+__all__ = ["serve"]
+
+_STATIC: Final = Path(__file__).with_name("static")
+# Python would take these from the system, where they may be wrong or missing.
+_TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml", ".html": "text/html"}
+_HEADERS: Final = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self';"
+        " base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+    ),
+    "Cache-Control": "no-store",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+# Enough for a value of 10 MiB in hex.
+_MAX_MESSAGE_BYTES: Final = 32 << 20
+
+
+class _Site:
+    def __init__(self, calls: Calls, host: str, address: str) -> None:
+        self.token = secrets.token_urlsafe(24)
+        self._calls = calls
+        self._is_everywhere = ipaddress.ip_address(address).is_unspecified
+        self._hosts = {"localhost", "127.0.0.1", "::1", host.lower(), address}
+        self._files = {
+            path.relative_to(_STATIC).as_posix(): path for path in _STATIC.rglob("*") if path.suffix in _TYPES
+        }
+        self._index = self._files.pop("index.html")
+        self._sockets: set[web.WebSocketResponse] = set()
+
+    def application(self) -> web.Application:
+        app = web.Application(middlewares=[self._guard])
+        app.router.add_get("/", self._page)
+        app.router.add_get("/api", self._api)
+        app.router.add_get("/static/{name:.+}", self._file)
+        app.on_response_prepare.append(self._add_headers)
+        app.on_shutdown.append(self._close_sockets)
+        return app
+
+    @web.middleware
+    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        # Another site can point its own name at this address, but its requests then carry that name.
+        if not self._is_own_host(request):
+            raise web.HTTPForbidden(text="The console doesn't answer under this host name.\n")
+        if request.headers.get("Origin", f"http://{request.host}") != f"http://{request.host}":
+            raise web.HTTPForbidden(text="The console doesn't answer requests from other sites.\n")
+        # Scripts and styles are the same for everyone.  A cookie would also go to other ports of this host.
+        token = request.query.get("token", "").encode(errors="replace")
+        if request.match_info.handler != self._file and not secrets.compare_digest(
+            token, self.token.encode()
+        ):
+            raise web.HTTPForbidden(
+                text="Open the whole address that kvctl ui has printed, with its token.\n"
+            )
+        return await handler(request)
+
+    def _is_own_host(self, request: web.Request) -> bool:
+        """Any port is accepted, because a tunnel may lead here."""
+        host = request.headers.get("Host", "").lower()
+        name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
+        if name in self._hosts:
+            return True
+        try:
+            ipaddress.ip_address(name)
+        except ValueError:
+            return False
+        return self._is_everywhere
+
+    async def _add_headers(self, _: web.Request, response: web.StreamResponse) -> None:
+        response.headers.update(_HEADERS)
+
+    async def _page(self, _: web.Request) -> web.Response:
+        return _content(self._index)
+
+    async def _file(self, request: web.Request) -> web.Response:
+        if request.match_info["name"] not in self._files:
+            raise web.HTTPNotFound
+        return _content(self._files[request.match_info["name"]])
+
+    async def _api(self, request: web.Request) -> web.WebSocketResponse:
+        connection = web.WebSocketResponse(max_msg_size=_MAX_MESSAGE_BYTES, compress=False, timeout=1)
+        await connection.prepare(request)
+        self._sockets.add(connection)
+        try:
+            await self._calls.serve(connection)
+        finally:
+            self._sockets.discard(connection)
+        return connection
+
+    async def _close_sockets(self, _: web.Application) -> None:
+        await asyncio.gather(
+            *(each.close(code=WSCloseCode.GOING_AWAY, drain=False) for each in self._sockets)
+        )
+
+
+def _content(path: Path) -> web.Response:
+    return web.Response(body=path.read_bytes(), content_type=_TYPES[path.suffix], charset="utf-8")
+
+
+async def serve(
+    client: Client,
+    listener: socket.socket,
+    *,
+    host: str,
+    fetch: Fetch,
+    user: str,
+    can_write: bool,
+    announce: Callable[[str], None],
+) -> None:
+    """Serve the console on ``listener`` until cancelled.
+
+    Args:
+        host: The name under which the user has asked for the listener.
+        fetch: Reads the members' metrics.
+        user: The name in the client's credentials or certificate, if it has one.
+        announce: Gets the page's address, with its token, once it is served.
+    """
+    store = Store(client, user)
+    monitor = Monitor(store, fetch)
+    address, port = listener.getsockname()[:2]
+    site = _Site(Calls(store, monitor, can_write=can_write), host, address)
+    runner = web.AppRunner(site.application(), access_log=None, shutdown_timeout=1)
+    await runner.setup()
+    try:
+        await web.SockSite(runner, listener).start()
+        shown = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, host)
+        announce(f"http://{f'[{shown}]' if ':' in shown else shown}:{port}/?token={site.token}")
+        await monitor.run()
+    finally:
+        await runner.cleanup()

@@ -1,0 +1,151 @@
+"""Reads the keys that the user may read, in pages of bounded size and cost."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvclient.keys import KeyRange, everything, prefix
+from kvnode.pb import kv_pb2, rpc_pb2
+from kvnode.status import StatusCode
+
+__all__ = ["NO_END", "Cursor", "Store", "merged"]
+
+#: The end of a range without an upper bound.
+NO_END: Final = b"\x00"
+# A request whose range has more keys than this makes the next range narrower.
+_WIDE_KEYS: Final = 5000
+# A window is based on at most this many bytes of a key, which limits the requests needed to widen it.
+_WINDOW_BYTES: Final = 256
+_PAGE_BYTES: Final = 2 << 20
+_FIRST_PAGE_KEYS: Final = 16
+# Sizes are unknown before a page is read, so this bounds what a run of large values costs the member.
+_PAGE_VALUES: Final = 256
+_PAGE_KEYS: Final = 1000
+
+
+def _is_before(key: bytes, end: bytes) -> bool:
+    return end == NO_END or key < end
+
+
+def _first_end(one: bytes, other: bytes) -> bytes:
+    return one if one != NO_END and _is_before(one, other) else other
+
+
+def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
+    """Return the same keys as ordered ranges that don't touch each other."""
+    result: list[KeyRange] = []
+    for each in sorted(ranges, key=lambda each: each.key):
+        start, end = each.key, each.range_end or each.key + b"\x00"
+        if result and (start == result[-1].range_end or _is_before(start, result[-1].range_end)):
+            last = result.pop()
+            start, end = last.key, end if _first_end(last.range_end, end) != end else last.range_end
+        result.append(KeyRange(start, end))
+    return result
+
+
+@dataclass(slots=True)
+class Store:
+    """A client, and what the console knows about its user and its cluster."""
+
+    client: Client
+    user: str = ""
+    readable: Sequence[KeyRange] = (everything(),)
+    #: Without a quorum, the console shows what one member has.
+    has_quorum: bool = True
+
+    def ranges(self, folder: bytes, start: bytes = b"") -> list[KeyRange]:
+        """Return the readable parts of ``folder`` from ``start`` on.  Servers refuse any wider range."""
+        whole = prefix(folder)
+        parts = (
+            KeyRange(max(whole.key, each.key, start), _first_end(whole.range_end, each.range_end))
+            for each in self.readable
+        )
+        return [part for part in parts if _is_before(part.key, part.range_end)]
+
+    async def get(self, key: bytes, revision: int = 0) -> rpc_pb2.RangeResponse:
+        return await self.client.range(key, revision=revision, is_serializable=not self.has_quorum)
+
+    async def count(self, folder: bytes, start: bytes = b"") -> int:
+        total = 0
+        for part in self.ranges(folder, start):
+            total += (await self.client.range(part, count_only=True, is_serializable=True)).count
+        return total
+
+    async def pages(
+        self, folder: bytes, start: bytes = b"", *, keys_only: bool
+    ) -> AsyncIterator[Sequence[kv_pb2.KeyValue]]:
+        """Yield the records of ``folder``.  Each page is current, so a compaction can't end a long scan."""
+        cursor, limit = Cursor(self, folder), _FIRST_PAGE_KEYS
+        while page := await cursor.read(start, limit, keys_only=keys_only):
+            yield page.kvs
+            start = page.kvs[-1].key + b"\x00"
+            fitting = _PAGE_BYTES * len(page.kvs) // page.ByteSize()
+            limit = max(min(fitting, 4 * limit, _PAGE_KEYS if keys_only else _PAGE_VALUES), 1)
+
+
+class Cursor:
+    """Reads forward through a folder.
+
+    etcd counts all keys of a range, whatever the limit.  Asking for the rest of a large folder at each step
+    would therefore take quadratic time.  So keys are taken as binary fractions, and a request covers a window
+    of ``2 ** -_bits``.  After a crowded window, the next is only as wide as the last step was long.  It grows
+    slowly while it has too few keys, because a leap would cover the rest of the folder again.
+    """
+
+    def __init__(self, store: Store, folder: bytes) -> None:
+        self._store = store
+        self._folder = folder
+        self._bits = 0
+        # After one linearizable read, the member is up to date.
+        self._is_serializable = not store.has_quorum
+
+    async def read(self, start: bytes, limit: int, *, keys_only: bool = True) -> rpc_pb2.RangeResponse | None:
+        """Return up to ``limit`` records from ``start`` on, but at least one; None if there is none."""
+        origin, misses = max(start, self._folder), 0
+        while parts := self._store.ranges(self._folder, start):
+            start = parts[0].key
+            end = _first_end(_window_end(start, self._bits), parts[0].range_end)
+            page = await self._range(KeyRange(start, end), limit, keys_only)
+            if page.count > _WIDE_KEYS:
+                self._bits = _bits_between(origin, page.kvs[-1].key)
+            elif not page.more:
+                misses += 1
+                self._bits = max(self._bits - 1 - misses // 4, 0)
+            if page.kvs:
+                return page
+            if end == NO_END:
+                break
+            start = end
+        return None
+
+    async def _range(self, keys: KeyRange, limit: int, keys_only: bool) -> rpc_pb2.RangeResponse:
+        while True:
+            try:
+                page = await self._store.client.range(
+                    keys, limit=limit, keys_only=keys_only, is_serializable=self._is_serializable
+                )
+            except KvClientError as error:
+                if error.code is not StatusCode.RESOURCE_EXHAUSTED or limit == 1:
+                    raise
+                limit = max(limit // 16, 1)  # The answer was larger than the client accepts.
+            else:
+                self._is_serializable = True
+                return page
+
+
+def _number(key: bytes, size: int) -> int:
+    return int.from_bytes(key[:size].ljust(size, b"\x00"))
+
+
+def _bits_between(first: bytes, last: bytes) -> int:
+    """Return the bits of the narrowest window that reaches from ``first`` to ``last``."""
+    size = min(max(len(first), len(last)), _WINDOW_BYTES)
+    return 8 * size - (_number(last, size) - _number(first, size)).bit_length()
+
+
+def _window_end(start: bytes, bits: int) -> bytes:
+    size = -(-bits // 8)
+    end = _number(start, size) + (1 << 8 * size - bits)
+    return NO_END if end >> 8 * size else end.to_bytes(size)

@@ -1,0 +1,177 @@
+"""Turns a value into text for people: as it is, as JSON or YAML, or as a hex dump."""
+
+import json
+import re
+from dataclasses import dataclass
+from typing import Any, Final
+
+import yaml
+
+from kvtools.console import kubernetes
+from kvtools.console.messages import Json
+
+__all__ = ["MASK", "View", "as_plain_text", "is_secret", "show"]
+
+MASK: Final = "••••••••"
+# Browsers take seconds to lay out much more than this.
+_SHOWN_CHARACTERS: Final = 200_000
+_HEX_LINE_BYTES: Final = 16
+_HEX_LINE_CHARACTERS: Final = 76
+# Each level is indented further, so the text of a deeper value would grow quadratically.
+_MAX_DEPTH: Final = 100
+
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
+_JSON_TOKEN: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
+_YAML_START: Final = re.compile(r"(?:#.*\n|\n)*(?:---|- |[\w.-]+:\s)")
+_SECRETS_FOLDER: Final = re.compile(rb"(?:^|/)registry/secrets/")
+_SECRET_IN_YAML: Final = re.compile(rb"""^kind: *["']?Secret["']?\s*(?:#|$)""", re.MULTILINE)
+_ENCRYPTED: Final = re.compile(rb"k8s:enc:(\w+):")
+_PRINTABLE: Final = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """How the user wants to see a value."""
+
+    #: text, json, yaml or hex.  If the value has no such form, its best one is used.
+    form: str = ""
+    reveals: bool = False
+    has_managed_fields: bool = False
+    is_whole: bool = False
+
+
+class _Dumper(yaml.SafeDumper):
+    """Writes text with several lines as a block, as kubectl does."""
+
+    def represent_str(self, data: str) -> yaml.ScalarNode:
+        return self.represent_scalar("tag:yaml.org,2002:str", data, style="|" if "\n" in data else None)
+
+
+_Dumper.add_representer(str, _Dumper.represent_str)
+
+
+def as_plain_text(value: bytes) -> str | None:
+    """Return the value as text; None if it is binary."""
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        return None
+    return None if _CONTROL.search(text) else text
+
+
+def is_secret(key: bytes, value: bytes) -> bool:
+    """Return whether this is a Kubernetes Secret, by its place or by its content."""
+    if _SECRETS_FOLDER.search(key):
+        return not _ENCRYPTED.match(value)
+    if b"Secret" not in value:
+        return False
+    if value.startswith(kubernetes.CBOR_MAGIC):
+        return b"DkindFSecret" in value
+    if value.startswith(kubernetes.MAGIC):
+        return b"\x12\x06Secret" in value[:64]  # the kind in the envelope, even if the rest is damaged
+    return bool(_SECRET_IN_YAML.search(value)) or _kind(_parsed_json(as_plain_text(value))) == "v1 Secret"
+
+
+def show(key: bytes, value: bytes, view: View) -> Json:
+    """Return the text of a value, the forms that it has, and what the reader should know about it."""
+    text = as_plain_text(value)
+    decoded = kubernetes.decode(value)
+    data = _parsed_json(text) if decoded is None else decoded
+    kind, secret = _kind(data), is_secret(key, value)
+    is_masked = secret and not view.reveals
+
+    if data is not None:
+        forms = ["yaml", "json"] if kind else ["json", "yaml"]
+    else:
+        forms = ["yaml"] if text and "\n" in text and _YAML_START.match(text[:4096]) else []
+    if is_masked and kind != "v1 Secret":
+        forms, data, text = ["text"], None, MASK
+    elif not is_masked:
+        forms += ["hex"] if text is None else ["text", "hex"]
+    form = view.form if view.form in forms else forms[0]
+
+    metadata = data.get("metadata") if kind else None
+    has_managed_fields = isinstance(metadata, dict) and "managedFields" in metadata
+    if isinstance(metadata, dict) and not view.has_managed_fields:
+        metadata.pop("managedFields", None)
+    if is_masked and data is not None:
+        data = _masked(data)
+
+    if form == "hex":
+        lines = len(value) if view.is_whole else _SHOWN_CHARACTERS // _HEX_LINE_CHARACTERS + 1
+        text = _hex_dump(value[: lines * _HEX_LINE_BYTES])
+    elif form == "yaml" and data is not None:
+        text = yaml.dump(data, Dumper=_Dumper, allow_unicode=True, sort_keys=bool(kind), width=1 << 30)
+    elif form == "json":
+        text = _indented(json.dumps(data, ensure_ascii=False) if kind or text is None else text)
+    assert text is not None
+    encrypted = _ENCRYPTED.match(value)
+    return {
+        "text": text if view.is_whole else text[:_SHOWN_CHARACTERS],
+        "is_cut": not view.is_whole and len(text) > _SHOWN_CHARACTERS,
+        "form": form,
+        "forms": forms,
+        "kind": kind,
+        "is_secret": secret,
+        "is_masked": is_masked,
+        "has_managed_fields": has_managed_fields,
+        "encrypted_with": encrypted[1].decode() if encrypted else "",
+    }
+
+
+def _parsed_json(text: str | None) -> Any:
+    """Return the object or array in ``text``; None if it has none."""
+    if text is None or not text.lstrip().startswith(("{", "[")):
+        return None
+    try:
+        data = json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+    level = [data]
+    for _ in range(_MAX_DEPTH):
+        inner = (each.values() if isinstance(each, dict) else each for each in level)
+        level = [item for items in inner for item in items if isinstance(item, dict | list)]
+    return None if level else data
+
+
+def _kind(data: Any) -> str:
+    """Return the API version and kind of a Kubernetes object; nothing for other data."""
+    if isinstance(data, dict) and all(isinstance(data.get(name), str) for name in ("apiVersion", "kind")):
+        return f"{data['apiVersion']} {data['kind']}"
+    return ""
+
+
+def _masked(secret: Json) -> Json:
+    def hidden(part: Any) -> Any:
+        return dict.fromkeys(part, MASK) if isinstance(part, dict) else MASK
+
+    harmless = ("apiVersion", "kind", "metadata", "type", "immutable")
+    result = {name: part if name in harmless else hidden(part) for name, part in secret.items()}
+    metadata = result.get("metadata")
+    # `kubectl apply` and other tools keep a copy of the data in an annotation.
+    if isinstance(metadata, dict) and "annotations" in metadata:
+        metadata["annotations"] = hidden(metadata["annotations"])
+    return result
+
+
+def _indented(text: str) -> str:
+    """Indent valid JSON.  Parsing and writing it would round numbers and drop repeated names."""
+    parts, depth = [], 0
+    for token in _JSON_TOKEN.findall(text):
+        if token in ("{", "[", ","):
+            depth += token != ","
+            parts.append(f"{token}\n{'  ' * depth}")
+        elif token in ("}", "]"):
+            depth -= 1
+            parts.append(f"\n{'  ' * depth}{token}")
+        else:
+            parts.append(": " if token == ":" else token)
+    return "".join(parts)
+
+
+def _hex_dump(value: bytes) -> str:
+    lines = []
+    for offset in range(0, len(value), _HEX_LINE_BYTES):
+        part = value[offset : offset + _HEX_LINE_BYTES]
+        lines.append(f"{offset:08x}  {part.hex(' '):47}  {part.translate(_PRINTABLE).decode()}")
+    return "\n".join(lines)

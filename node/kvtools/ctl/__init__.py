@@ -1,0 +1,26 @@
+"""`kvctl`: the command line.
+
+A command's module is imported only when the command runs, and grpc and rich only where they are used, because
+a short command spends most of its time on imports.
+"""
+
+import os
+import signal
+import sys
+
+__all__ = ["main"]
+
+
+def main() -> None:
+    """Run kvctl and exit."""
+    # Without this, Ctrl-C during the imports would print a traceback.
+    catches_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if catches_interrupts:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    from kvtools.ctl.app import run
+
+    if catches_interrupts:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+    code = run(sys.argv[1:])
+    # All output is flushed.  Python would now take 30 ms to free its modules, a fifth of a short command.
+    os._exit(code)

@@ -1,0 +1,261 @@
+"""get, put, del, compaction, and functions that build their requests, also for `txn`."""
+
+import sys
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+import click
+from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix
+from kvclient.output.go_text import quoted
+from kvclient.output.printer import AnswerView, RangeView
+from kvnode.pb import rpc_pb2
+
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.session import say, session
+from kvtools.ctl.values import HEX_ID, REVISION, TTL
+
+__all__ = [
+    "compaction",
+    "delete",
+    "delete_request",
+    "get",
+    "key_range_of",
+    "put",
+    "put_request",
+    "range_request",
+]
+
+_WARNING_S: Final = 2
+
+_ORDERS: Final = {
+    "ASCEND": rpc_pb2.RangeRequest.ASCEND,
+    "DESCEND": rpc_pb2.RangeRequest.DESCEND,
+}
+_TARGETS: Final = {
+    "KEY": rpc_pb2.RangeRequest.KEY,
+    "VERSION": rpc_pb2.RangeRequest.VERSION,
+    "CREATE": rpc_pb2.RangeRequest.CREATE,
+    "MODIFY": rpc_pb2.RangeRequest.MOD,
+    "VALUE": rpc_pb2.RangeRequest.VALUE,
+}
+
+
+@click.command("get", cls=KvctlCommand)
+@click.argument("key")
+@click.argument("range_end", required=False)
+@click.option("--prefix", is_flag=True, help="Select all keys that begin with KEY.")
+@click.option("--from-key", is_flag=True, help="Select KEY and all keys after it.")
+@click.option("--rev", type=int, default=0, help="Read the data as of this revision.  0 means the latest.")
+@click.option("--limit", type=int, default=0, help="Maximum number of keys to return.  0 means all.")
+@click.option("--order", type=click.Choice(list(_ORDERS), case_sensitive=False), help="Sort order.")
+@click.option(
+    "--sort-by",
+    type=click.Choice(list(_TARGETS), case_sensitive=False),
+    help="Field to sort by.  [default: KEY]",
+)
+@click.option("--keys-only", is_flag=True, help="Print only the keys.")
+@click.option("--count-only", is_flag=True, help="Print only the number of keys.")
+@click.option("--print-value-only", is_flag=True, help="Print only the values (with -w simple).")
+@click.option(
+    "--min-mod-rev", type=REVISION, default=0, help="Select keys last modified at this revision or later."
+)
+@click.option(
+    "--max-mod-rev", type=REVISION, default=0, help="Select keys last modified at this revision or earlier."
+)
+@click.option(
+    "--min-create-rev", type=REVISION, default=0, help="Select keys created at this revision or later."
+)
+@click.option(
+    "--max-create-rev", type=REVISION, default=0, help="Select keys created at this revision or earlier."
+)
+@click.option(
+    "--consistency",
+    type=click.Choice(["l", "s"]),
+    default="l",
+    help="l: linearizable; s: serializable, which is faster but may return old data.",
+)
+def get(**params: Any) -> None:
+    """Read KEY, or the keys from KEY up to but not including RANGE_END."""
+    from kvclient import methods
+
+    request = range_request(params)
+    response = session().run(lambda client: client.call(methods.RANGE, request))
+    session().printer().range(response, range_view(params))
+    if not response.kvs and not request.count_only and session().is_plain:
+        say("Nothing found.")
+
+
+@click.command("put", cls=KvctlCommand)
+@click.argument("key")
+@click.argument("value", required=False)
+@click.option("--lease", "lease_id", type=HEX_ID, default=0, help="Delete the key when this lease ends.")
+@click.option("--ttl", type=TTL, help="Delete the key after this time, such as 30 (seconds), 5m or 2h.")
+@click.option("--prev-kv", is_flag=True, help="Also print the previous key and value.")
+@click.option("--ignore-value", is_flag=True, help="Keep the key's current value.")
+@click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
+def put(**params: Any) -> None:
+    """Write VALUE, or standard input if there is no VALUE, to KEY.
+
+    Put a double dash before a VALUE that begins with a dash: kvctl put KEY -- -5
+    """
+    ttl_s = params.pop("ttl")
+    if ttl_s is not None and (params["lease_id"] or params["ignore_lease"]):
+        raise click.UsageError("--ttl can't be used with --lease or --ignore-lease")
+    value: bytes | None = None
+    if params["value"] is None and not params["ignore_value"]:
+        if sys.stdin.isatty():
+            say("Type the value, and press Ctrl-D on an empty line to end it.")
+        value = sys.stdin.buffer.read()
+        if not value:
+            raise click.UsageError("put needs a value, as an argument or from standard input")
+    request = put_request(params, value=value)
+    response = session().run(
+        lambda client: client.put(
+            request.key,
+            request.value,
+            lease_id=request.lease,
+            ttl_s=ttl_s,
+            prev_kv=request.prev_kv,
+            ignore_value=request.ignore_value,
+            ignore_lease=request.ignore_lease,
+        )
+    )
+    session().printer().put(response)
+
+
+@click.command("del", cls=KvctlCommand)
+@click.argument("key")
+@click.argument("range_end", required=False)
+@click.option("--prefix", is_flag=True, help="Select all keys that begin with KEY.")
+@click.option("--from-key", is_flag=True, help="Select KEY and all keys after it.")
+@click.option(
+    "--range",
+    "is_range",
+    is_flag=True,
+    help="Confirm that RANGE_END is the end of a range, to skip the warning.",
+)
+@click.option("--prev-kv", is_flag=True, help="Print the deleted keys and values.")
+def delete(**params: Any) -> None:
+    """Delete KEY, or the keys from KEY up to but not including RANGE_END."""
+    from kvclient import methods
+
+    request = delete_request(params)
+    if params["range_end"] is not None and not params["is_range"]:
+        _warn_and_wait(params["key"], params["range_end"])
+    response = session().run(lambda client: client.call(methods.DELETE_RANGE, request))
+    session().printer().delete(response)
+
+
+@click.command("compaction", cls=KvctlCommand)
+@click.argument("revision", type=REVISION)
+@click.option("--physical", is_flag=True, help="Wait until the old revisions are removed from the database.")
+def compaction(revision: int, physical: bool) -> None:
+    """Delete the history before REVISION."""
+    response = session().run(lambda client: client.compact(revision, is_physical=physical))
+    session().printer().answer(response, AnswerView(text=f"compacted revision {revision}"))
+
+
+def _warn_and_wait(key: str, range_end: str) -> None:
+    """Warn and wait, because the user may have meant two keys and not the range between them."""
+    click.echo(
+        f"Warning: Keys between {quoted(key)} and {quoted(range_end)} will be deleted. "
+        f"Please interrupt the command within next {_WARNING_S} seconds to cancel. "
+        "You can provide `--range` flag to avoid the delay.",
+        err=True,
+    )
+    time.sleep(_WARNING_S)
+
+
+# -- requests ------------------------------------------------------------------
+
+
+def range_request(params: Mapping[str, Any]) -> rpc_pb2.RangeRequest:
+    """Return the request for the parameters of ``get``.
+
+    Raises:
+        click.UsageError: They contradict each other.
+    """
+    if params["keys_only"] and params["count_only"]:
+        raise click.UsageError("--keys-only and --count-only can't be used together")
+    if params["print_value_only"] and params["keys_only"]:
+        raise click.UsageError("--print-value-only and --keys-only can't be used together")
+    wanted = key_range_of(params)
+    order, target = params["order"] or "", params["sort_by"] or "KEY"
+    return rpc_pb2.RangeRequest(
+        key=wanted.key,
+        range_end=wanted.range_end,
+        limit=params["limit"],
+        revision=params["rev"],
+        sort_order=_ORDERS.get(order, rpc_pb2.RangeRequest.NONE),
+        sort_target=_TARGETS[target],
+        serializable=params["consistency"] == "s",
+        keys_only=params["keys_only"],
+        count_only=params["count_only"],
+        min_mod_revision=params["min_mod_rev"],
+        max_mod_revision=params["max_mod_rev"],
+        min_create_revision=params["min_create_rev"],
+        max_create_revision=params["max_create_rev"],
+    )
+
+
+def range_view(params: Mapping[str, Any]) -> RangeView:
+    """Return which parts of the response to print for the parameters of ``get``."""
+    return RangeView(
+        keys_only=params["keys_only"],
+        count_only=params["count_only"],
+        values_only=params["print_value_only"],
+    )
+
+
+def put_request(params: Mapping[str, Any], *, value: bytes | None = None) -> rpc_pb2.PutRequest:
+    """Return the request for the parameters of ``put``; ``value`` is used if the argument is missing.
+
+    Raises:
+        click.UsageError: They contradict each other.
+    """
+    if params.get("ttl") is not None:
+        raise click.UsageError("a transaction can't grant the lease for --ttl: use `lease grant` and --lease")
+    if params["value"] is not None:
+        if params["ignore_value"]:
+            raise click.UsageError("VALUE can't be used with --ignore-value")
+        value = as_bytes(params["value"])
+    elif value is None and not params["ignore_value"]:
+        raise click.UsageError("put needs a key and a value")
+    if params["lease_id"] and params["ignore_lease"]:
+        raise click.UsageError("--lease and --ignore-lease can't be used together")
+    return rpc_pb2.PutRequest(
+        key=as_bytes(params["key"]),
+        value=value or b"",
+        lease=params["lease_id"],
+        prev_kv=params["prev_kv"],
+        ignore_value=params["ignore_value"],
+        ignore_lease=params["ignore_lease"],
+    )
+
+
+def delete_request(params: Mapping[str, Any]) -> rpc_pb2.DeleteRangeRequest:
+    """Return the request for the parameters of ``del``.
+
+    Raises:
+        click.UsageError: They contradict each other.
+    """
+    wanted = key_range_of(params)
+    return rpc_pb2.DeleteRangeRequest(key=wanted.key, range_end=wanted.range_end, prev_kv=params["prev_kv"])
+
+
+def key_range_of(params: Mapping[str, Any]) -> KeyRange:
+    """Return the keys selected by ``key``, ``range_end``, ``prefix`` and ``from_key``.
+
+    Raises:
+        click.UsageError: They contradict each other.
+    """
+    if params["prefix"] and params["from_key"]:
+        raise click.UsageError("--prefix and --from-key can't be used together")
+    if params["range_end"] is not None and (params["prefix"] or params["from_key"]):
+        raise click.UsageError("RANGE_END can't be used with --prefix or --from-key")
+    if params["prefix"]:
+        return prefix(params["key"]) if params["key"] else everything()
+    if params["from_key"]:
+        return from_key(params["key"])
+    return KeyRange(as_bytes(params["key"]), as_bytes(params["range_end"] or ""))

@@ -1,0 +1,197 @@
+"""lock, elect: hold a lock or leadership until interrupted."""
+
+import asyncio
+import contextlib
+import os
+import signal
+from asyncio.subprocess import Process
+from collections.abc import AsyncIterator, Coroutine, Sequence
+from contextlib import aclosing, asynccontextmanager
+from typing import Any, Final
+
+import click
+from kvclient.client import Client
+from kvclient.election import Election
+from kvclient.lock import Mutex
+from kvclient.output.printer import RangeView
+from kvclient.output.stdout import flush
+from kvclient.session import Session
+from kvnode.pb import rpc_pb2
+
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.session import CommandFailedError, say, session
+
+__all__ = ["elect", "lock"]
+
+_EXIT_CANNOT_RUN: Final = 1
+
+
+@click.command("lock", cls=KvctlCommand)
+@click.argument("name")
+@click.argument("program", nargs=-1, type=click.UNPROCESSED, metavar="[COMMAND [ARGUMENT]...]")
+@click.option(
+    "--ttl",
+    "ttl_s",
+    type=int,
+    default=10,
+    show_default=True,
+    help="Seconds that the lock survives if kvctl dies.",
+)
+def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
+    """Acquire the lock NAME, and hold it while COMMAND runs or until you press Ctrl-C.
+
+    COMMAND gets the lock's key and revision in the environment variables ETCD_LOCK_KEY and
+    ETCD_LOCK_REV.  kvctl passes SIGTERM on to COMMAND, and exits with its exit code, or with 128 plus
+    the number of the signal that ended it.  If COMMAND has options, put a double dash before it:
+
+    \b
+      kvctl lock backups -- tar -cf backup.tar data
+    """
+    session().run(lambda client: _hold(client, name, program, ttl_s))
+
+
+async def _hold(client: Client, name: str, program: Sequence[str], ttl_s: int) -> None:
+    # The end of the session releases the lock.
+    async with _signals() as stopped, Session(client, ttl_s=ttl_s) as held:
+        mutex = Mutex(held, name)
+        say(f"Waiting for the lock {name}.")
+        await _run_unless_stopped(stopped, mutex.lock(), "interrupted while waiting for the lock")
+        if program:
+            await _run(program, mutex, stopped)
+            return
+        response = await client.range(mutex.key)
+        if not response.kvs:
+            raise CommandFailedError("lock lost on init")
+        _show(response)
+        say("The lock is held. Press Ctrl-C to release it.")
+        await _wait_for_signal(held, stopped, "session expired")
+
+
+async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event) -> None:
+    variables = {
+        "ETCD_LOCK_KEY": mutex.key.decode("utf-8", "surrogateescape"),
+        "ETCD_LOCK_REV": str(mutex.revision),
+    }
+    process: Process | None = None
+
+    def terminate() -> None:
+        stopped.set()
+        if process is not None:
+            with contextlib.suppress(ProcessLookupError):  # COMMAND may have ended just now.
+                process.terminate()
+
+    # Installed before COMMAND starts, so that no signal is lost.  SIGINT is not passed on, because a terminal
+    # sends it to COMMAND too.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
+    try:
+        process = await asyncio.create_subprocess_exec(*program, env={**os.environ, **variables})
+    except OSError as error:
+        raise CommandFailedError(
+            f"cannot run {program[0]}: {error.strerror}", exit_code=_EXIT_CANNOT_RUN
+        ) from None
+    if stopped.is_set():
+        terminate()
+    code = await process.wait()
+    if code < 0:
+        raise CommandFailedError(f"signal: {signal.Signals(-code).name}", exit_code=128 - code)
+    if code:
+        raise CommandFailedError(f"exit status {code}", exit_code=code)
+
+
+@click.command("elect", cls=KvctlCommand)
+@click.argument("name")
+@click.argument("proposal", required=False)
+@click.option("-l", "--listen", is_flag=True, help="Only print the leaders.")
+def elect(name: str, proposal: str | None, listen: bool) -> None:
+    """Take part in the election NAME with the value PROPOSAL, and lead until you press Ctrl-C.
+
+    With -l, print the proposal of each leader instead.
+    """
+    if proposal is None and not listen:
+        raise click.UsageError("no proposal argument but -l not set")
+    if proposal is not None and listen:
+        raise click.UsageError("proposal given but -l is set")
+    if proposal is None:
+        session().run(lambda client: _observe(client, name))
+    else:
+        session().run(lambda client: _campaign(client, name, proposal))
+
+
+async def _campaign(client: Client, name: str, proposal: str) -> None:
+    async with _signals() as stopped, Session(client) as held:
+        election = Election(held, name)
+        say(f"Waiting to be elected as the leader of {name}.")
+        await _run_unless_stopped(
+            stopped, election.campaign(proposal), "interrupted while waiting to be elected"
+        )
+        _show(await client.range(election.key))
+        say("Elected. Press Ctrl-C to resign.")
+        await _wait_for_signal(held, stopped, "elect: session expired")
+        await election.resign()
+
+
+async def _observe(client: Client, name: str) -> None:
+    async def follow() -> None:
+        # Observing needs no lease, so the session is not started.
+        async with aclosing(Election(Session(client), name).observe()) as leaders:
+            async for leader in leaders:
+                _show(leader)
+
+    async with _signals() as stopped:
+        following = asyncio.create_task(follow())
+        stopping = asyncio.create_task(stopped.wait())
+        await asyncio.wait({following, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        stopping.cancel()
+        if not stopped.is_set():
+            await following
+            raise CommandFailedError("elect: observer lost")
+        following.cancel()
+        await asyncio.gather(following, stopping, return_exceptions=True)
+
+
+@asynccontextmanager
+async def _signals() -> AsyncIterator[asyncio.Event]:
+    """Yield an event that SIGINT and SIGTERM set, so that the lock is released before the process ends."""
+    stopped = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, stopped.set)
+    try:
+        yield stopped
+    finally:
+        for number in (signal.SIGINT, signal.SIGTERM):
+            loop.remove_signal_handler(number)
+
+
+async def _run_unless_stopped(stopped: asyncio.Event, work: Coroutine[Any, Any, object], text: str) -> None:
+    """Run ``work``.  If a signal arrives first, cancel it and fail with ``text``."""
+    working = asyncio.create_task(work)
+    stopping = asyncio.create_task(stopped.wait())
+    try:
+        await asyncio.wait({working, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        if not working.done():
+            raise CommandFailedError(text)
+        await working
+    finally:
+        working.cancel()
+        stopping.cancel()
+        await asyncio.gather(working, stopping, return_exceptions=True)
+
+
+async def _wait_for_signal(held: Session, stopped: asyncio.Event, text: str) -> None:
+    """Wait for a signal; fail with ``text`` if the session is lost first."""
+    losing = asyncio.create_task(held.lost())
+    stopping = asyncio.create_task(stopped.wait())
+    try:
+        await asyncio.wait({losing, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        if not stopped.is_set():
+            raise CommandFailedError(text)
+    finally:
+        losing.cancel()
+        stopping.cancel()
+        await asyncio.gather(losing, stopping, return_exceptions=True)
+
+
+def _show(response: rpc_pb2.RangeResponse) -> None:
+    session().printer().range(response, RangeView())
+    flush()

@@ -1,0 +1,155 @@
+"""move-leader, defrag, alarm, options, help, version."""
+
+import time
+from pathlib import Path
+
+import click
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvclient.output.go_text import duration
+from kvclient.output.printer import EndpointDefrag
+from kvnode import __version__
+
+from kvtools.ctl.app import KvctlCommand, LazyGroup, global_options
+from kvtools.ctl.endpoint import chosen_endpoints
+from kvtools.ctl.session import CommandFailedError, session
+from kvtools.ctl.values import HEX_ID
+
+__all__ = ["alarm", "defrag", "help_", "move_leader", "options", "version"]
+
+
+@click.command("move-leader", cls=KvctlCommand)
+@click.argument("member_id", type=HEX_ID)
+def move_leader(member_id: int) -> None:
+    """Make the member MEMBER_ID the leader.  It must not be a learner or a reader.
+
+    kvctl finds the current leader, no matter which endpoints you give.
+    """
+
+    async def move(client: Client) -> None:
+        try:
+            moved = await client.maintenance.move_leader(member_id)
+        except KvClientError as error:
+            if "bad leader transferee" in error.text:
+                for member in (await client.cluster.list_members(is_linearizable=False)).members:
+                    if member_id == member.ID and member.isReader:
+                        raise CommandFailedError(f"{error.text}: a reader never leads") from error
+            raise
+        session().printer().leader_moved(moved.from_id, member_id, moved.response)
+
+    session().run(move)
+
+
+@click.command("defrag", cls=KvctlCommand)
+@click.option("--cluster", is_flag=True, help="Defragment all members, not only --endpoints.")
+@click.option(
+    "--data-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Defragment the data directory of a stopped member instead.",
+)
+@click.option(
+    "--wal-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="That member's --wal-dir, if it has one.",
+)
+def defrag(cluster: bool, data_dir: Path | None, wal_dir: Path | None) -> None:
+    """Return unused disk space to the file system, one endpoint after the other."""
+    if data_dir is not None:
+        _defragment_offline(data_dir, wal_dir)
+        return
+
+    async def run(client: Client) -> list[EndpointDefrag]:
+        reports = []
+        for endpoint in await chosen_endpoints(client, is_whole_cluster=cluster):
+            started_s = time.monotonic()
+            failure = ""
+            try:
+                await client.maintenance.defragment(endpoint)
+            except KvClientError as error:
+                failure = error.text
+            reports.append(EndpointDefrag(endpoint, time.monotonic() - started_s, failure))
+        return reports
+
+    reports = session().run(run)
+    session().printer().defragmented(reports)
+    failed = [report for report in reports if report.error]
+    for report in failed:
+        took = duration(report.took_s)
+        click.echo(
+            f"Failed to defragment etcd member[{report.endpoint}]. took {took}. ({report.error})", err=True
+        )
+    if failed:
+        raise CommandFailedError("")
+
+
+def _defragment_offline(data_dir: Path, wal_dir: Path | None) -> None:
+    from kvtools.offline import SnapshotFileError, defragment_directory
+
+    started_s = time.monotonic()
+    try:
+        defragment_directory(data_dir, wal_dir=wal_dir)
+    except SnapshotFileError as error:
+        raise CommandFailedError(f"Failed to defragment directory[{data_dir}] ({error})") from None
+    took = duration(time.monotonic() - started_s)
+    click.echo(f"Finished defragmenting directory[{data_dir}]. took {took}")
+
+
+alarm = LazyGroup("alarm", help="List alarms, or clear them.")
+
+
+@alarm.command("list")
+def alarm_list() -> None:
+    """List the active alarms."""
+    response = session().run(lambda client: client.maintenance.alarms())
+    session().printer(for_people="table").alarms(response)
+
+
+@alarm.command("disarm")
+def alarm_disarm() -> None:
+    """Clear all active alarms."""
+
+    async def disarm(client: Client) -> None:
+        from kvnode.pb import rpc_pb2
+
+        # Combines several responses, so it has no header.
+        done = rpc_pb2.AlarmResponse()
+        raised = await client.maintenance.alarms()
+        for member_alarm in raised.alarms:
+            response = await client.maintenance.disarm(member_alarm)
+            done.alarms.extend(response.alarms)
+        session().printer().alarms(done)
+
+    session().run(disarm)
+
+
+@click.command("options", cls=KvctlCommand)
+def options() -> None:
+    """Print the global options.  They work before and after a command's name."""
+    ctx = click.get_current_context()
+    formatter = ctx.make_formatter()
+    records = [param.get_help_record(ctx) for param in global_options(has_environment=True)]
+    formatter.write_dl([record for record in records if record is not None])
+    click.echo(formatter.getvalue(), nl=False)
+
+
+@click.command("help", cls=KvctlCommand)
+@click.argument("names", metavar="[COMMAND...]", nargs=-1)
+def help_(names: tuple[str, ...]) -> None:
+    """Print the help of a command, or of kvctl.
+
+    \b
+      kvctl help member add
+    """
+    ctx = click.get_current_context().find_root()
+    for name in names:
+        if isinstance(ctx.command, click.Group):
+            found, command, _ = ctx.command.resolve_command(ctx, [name])
+            if command is not None:
+                ctx = click.Context(command, parent=ctx, info_name=found)
+    click.echo(ctx.get_help())
+
+
+@click.command("version", cls=KvctlCommand)
+def version() -> None:
+    """Print the versions of kvctl and of the API that it uses."""
+    click.echo(f"kvctl version: {__version__}\nAPI version: 3.6")

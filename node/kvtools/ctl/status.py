@@ -1,0 +1,93 @@
+"""status: the whole cluster at a glance."""
+
+from dataclasses import replace
+
+import click
+from kvclient.client import Client
+from kvclient.cluster import role_of
+from kvclient.errors import KvClientError
+from kvclient.output.printer import ClusterState, MemberState
+from kvnode.pb import rpc_pb2
+
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.endpoint import ask_each, check_quorum
+from kvtools.ctl.session import CommandFailedError, session
+
+__all__ = ["status"]
+
+
+@click.command("status", cls=KvctlCommand)
+def status() -> None:
+    """Show whether the cluster serves requests, and each member's role, address and errors.
+
+    The exit code is 1 if the cluster can't serve requests.
+    """
+
+    async def ask(client: Client) -> None:
+        # Not linearizable, because the list must also be shown if there is no quorum.
+        listed = (await client.cluster.list_members(is_linearizable=False)).members
+        answers = dict(
+            await ask_each(
+                [member.clientURLs[0] for member in listed if member.clientURLs], client.maintenance.status
+            )
+        )
+        members = [
+            _state(member, answers.get(member.clientURLs[0] if member.clientURLs else ""))
+            for member in sorted(listed, key=lambda member: (not member.name, member.name))
+        ]
+        failure = ""
+        try:
+            await check_quorum(client)
+        except KvClientError as error:
+            failure = error.text
+        session().printer(for_people="table").cluster(ClusterState(_summary(members, failure), members))
+        if failure:
+            raise CommandFailedError(failure)
+
+    session().run(ask)
+
+
+def _state(member: rpc_pb2.Member, answer: rpc_pb2.StatusResponse | KvClientError | None) -> MemberState:
+    listed = MemberState(
+        id=member.ID,
+        name=member.name,
+        peer_urls=member.peerURLs,
+        is_learner=member.isLearner,
+        is_reader=member.isReader,
+        role="not started",
+    )
+    if answer is None:
+        return listed
+    endpoint = member.clientURLs[0]
+    if isinstance(answer, KvClientError):
+        return replace(listed, role="no answer", endpoint=endpoint)
+    if answer.header.member_id != member.ID:
+        other = f"another member answers there: {answer.header.member_id:x}"
+        return replace(listed, role="no answer", endpoint=endpoint, errors=[other])
+    return replace(
+        listed,
+        role=role_of(member, answer.leader),
+        endpoint=endpoint,
+        version=answer.version,
+        size_bytes=answer.dbSize,
+        raft_index=answer.raftIndex,
+        errors=answer.errors,
+    )
+
+
+def _summary(members: list[MemberState], failure: str) -> str:
+    answering = _count_answering(members)
+    count = f"{answering} of {len(members)} members answer"
+    if answering < len(members) and any(member.is_reader for member in members):
+        # Only this number tells how close the cluster is to losing its quorum.
+        voters = [member for member in members if not member.is_learner]
+        count += f" ({_count_answering(voters)} of {len(voters)} voters)"
+    if failure:
+        return f"The cluster can't serve requests; {count}."
+    if answering < len(members) or any(member.errors for member in members):
+        return f"The cluster serves requests, but needs attention; {count}."
+    return f"The cluster is healthy; {count}."
+
+
+def _count_answering(members: list[MemberState]) -> int:
+    return sum(member.version != "" for member in members)

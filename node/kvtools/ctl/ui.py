@@ -1,0 +1,97 @@
+"""ui: the console in a browser."""
+
+import asyncio
+import ipaddress
+import os
+import signal
+import socket
+import sys
+import threading
+import webbrowser
+from contextlib import suppress
+from typing import Final
+
+import click
+from kvclient.client import Client
+
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.session import CommandFailedError, say, session
+
+__all__ = ["ui"]
+
+# Larger answers are refused and asked for in smaller pages, which bounds the console's memory.
+_MAX_ANSWER_BYTES: Final = 32 << 20
+
+
+@click.command("ui", cls=KvctlCommand)
+@click.option(
+    "--listen",
+    metavar="HOST:PORT",
+    default="127.0.0.1:0",
+    help="Address of the console.  [default: a free port on 127.0.0.1]",
+)
+@click.option("--write", "can_write", is_flag=True, help="Allow editing and deleting keys.")
+@click.option("--no-open", is_flag=True, help="Don't open a browser.")
+def ui(listen: str, can_write: bool, no_open: bool) -> None:
+    """Serve a console for the browser: members, traffic, keys, leases, locks and users.
+
+    kvctl prints the console's address, and runs until you press Ctrl-C.  Everyone who has the address can use
+    your credentials.  The console is read-only unless you give --write.
+    """
+    host, port = _parsed(listen)
+    options = session()
+    options.max_recv_bytes = options.max_recv_bytes or _MAX_ANSWER_BYTES
+
+    def announce(address: str) -> None:
+        click.echo(address)
+        say(f"The console {'can write' if can_write else 'is read-only'}.  Press Ctrl-C to stop it.")
+        # Without a display, Python would start a text browser in this terminal.
+        has_display = sys.platform != "linux" or "DISPLAY" in os.environ or "WAYLAND_DISPLAY" in os.environ
+        if not no_open and has_display and sys.stdout.isatty():
+            threading.Thread(target=webbrowser.open, args=[address], daemon=True).start()
+
+    async def run(client: Client) -> None:
+        from kvtools.console.access import certificate_user
+        from kvtools.console.server import serve
+
+        # A wrong endpoint or password is reported here, and not on a page.  This needs no quorum.
+        await client.cluster.list_members(is_linearizable=False)
+        user = (options.user or "").partition(":")[0] or certificate_user(options.cert_file)
+        serving = asyncio.create_task(
+            serve(
+                client,
+                listener,
+                host=host,
+                fetch=options.fetch,
+                user=user,
+                can_write=can_write,
+                announce=announce,
+            )
+        )
+        if threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGINT, signal.SIGTERM):
+                asyncio.get_running_loop().add_signal_handler(number, serving.cancel)
+        with suppress(asyncio.CancelledError):
+            await serving
+
+    with _listener(host, port, listen) as listener:
+        options.run(run)
+
+
+def _parsed(listen: str) -> tuple[str, int]:
+    host, separator, port = listen.rpartition(":")
+    if not (separator and port.isascii() and port.isdigit() and int(port) < 65536):
+        raise click.UsageError(f"--listen must be HOST:PORT, such as 127.0.0.1:8080, not {listen!r}")
+    return host.strip("[]") or "127.0.0.1", int(port)
+
+
+def _listener(host: str, port: int, listen: str) -> socket.socket:
+    try:
+        family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        listener = socket.create_server(address, family=family)
+    except (OSError, UnicodeError) as error:
+        reason = str(getattr(error, "strerror", error)).partition(" (while")[0]
+        raise CommandFailedError(f"cannot listen on {listen}: {reason.lower()} (--listen)") from None
+    if not ipaddress.ip_address(listener.getsockname()[0]).is_loopback:
+        click.echo(f"Warning: other machines can reach {listen}, and the console has no TLS.", err=True)
+    return listener

@@ -1,0 +1,262 @@
+"""watch: print changes of keys, or run a command for each, until interrupted."""
+
+import asyncio
+import contextlib
+import os
+import sys
+import threading
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import click
+from kvclient.client import Client
+from kvclient.errors import CompactedError, WatchCanceledError
+from kvclient.keys import KeyRange
+from kvclient.output.go_text import quoted
+from kvclient.output.stdout import flush, for_stderr
+from kvclient.watch import WatchBatch, Watcher
+from kvnode.pb import kv_pb2
+
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.kv import key_range_of
+from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.ctl.values import split_words
+
+__all__ = ["run_for_events", "watch"]
+
+_EXEC = "kvclient.watch.exec"
+
+_EXIT_INVALID_INPUT: Final = 3
+_EXIT_INTERRUPTED: Final = 5
+
+
+class _WatchCommand(KvctlCommand):
+    """Separates the arguments after ``--``, which are the command line of a program to run."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if "--" in args:
+            position = args.index("--")
+            ctx.meta[_EXEC] = tuple(args[position + 1 :])
+            args = args[:position]
+        return super().parse_args(ctx, args)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Wanted:
+    """The options of one watch, and the program to run for its events."""
+
+    keys: KeyRange
+    start_revision: int
+    prev_kv: bool
+    progress_notify: bool
+    program: tuple[str, ...]
+
+
+@click.command("watch", cls=_WatchCommand)
+@click.argument("key", required=False, envvar=["KVCTL_WATCH_KEY", "ETCDCTL_WATCH_KEY"])
+@click.argument("range_end", required=False, envvar=["KVCTL_WATCH_RANGE_END", "ETCDCTL_WATCH_RANGE_END"])
+@click.option("--prefix", is_flag=True, help="Select all keys that begin with KEY.")
+@click.option(
+    "--also",
+    "more_keys",
+    multiple=True,
+    metavar="KEY",
+    help="Another key to watch (or prefix, with --prefix).  Repeatable.",
+)
+@click.option("--rev", type=int, default=0, help="Start at this revision.  0 means now.")
+@click.option("--prev-kv", is_flag=True, help="Also print the previous key and value for each event.")
+@click.option(
+    "--progress-notify",
+    is_flag=True,
+    help="Print the current revision now and then when there are no events.",
+)
+@click.option(
+    "-i", "--interactive", is_flag=True, help="Read watch and progress commands from standard input."
+)
+def watch(interactive: bool, more_keys: tuple[str, ...], **params: Any) -> None:
+    """Print changes to KEY, or to the keys from KEY up to but not including RANGE_END.
+
+    To run a command for each event, put it after a double dash.  It gets the event in the environment
+    variables ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE:
+
+    \b
+      kvctl watch jobs/ --prefix -- sh -c 'echo "$ETCD_WATCH_KEY changed"'
+
+    With -i, each line of standard input is a command: "watch [options] KEY [RANGE_END]" starts a
+    watch, and "progress" prints the revision up to which all events have arrived.
+    """
+    program: tuple[str, ...] = click.get_current_context().meta.get(_EXEC, ())
+    if interactive:
+        if params["key"] is not None:
+            raise click.UsageError("KEY can't be used with --interactive")
+        try:
+            session().run(_interactive)
+        except BaseExceptionGroup as group:
+            # An error in one watch ends all of them; report the first error.
+            raise group.exceptions[0] from None
+        return
+    wanted = _wanted(program, more_keys, params)
+    say("Waiting for changes. Press Ctrl-C to stop.")
+    session().run(lambda client: _follow_all(client, wanted))
+
+
+def _wanted(program: tuple[str, ...], more_keys: Sequence[str], params: Mapping[str, Any]) -> list[_Wanted]:
+    """Return a watch for KEY, and one for each ``--also``."""
+    ranges = [params] if params["key"] is not None else []
+    ranges += [{**params, "key": key, "range_end": None} for key in more_keys]
+    if not ranges:
+        raise click.UsageError("watch needs a key")
+    return [
+        _Wanted(
+            keys=key_range_of({**one, "from_key": False}),
+            start_revision=params["rev"],
+            prev_kv=params["prev_kv"],
+            progress_notify=params["progress_notify"],
+            program=program,
+        )
+        for one in ranges
+    ]
+
+
+def _watcher(client: Client, wanted: _Wanted) -> Watcher:
+    return client.watch(
+        wanted.keys,
+        start_revision=wanted.start_revision,
+        prev_kv=wanted.prev_kv,
+        progress_notify=wanted.progress_notify,
+    )
+
+
+async def _follow_all(client: Client, wanted: Sequence[_Wanted]) -> None:
+    tasks = [asyncio.create_task(_follow(_watcher(client, one), one.program)) for one in wanted]
+    try:
+        # If one watch fails, end all, because the user would not notice the missing keys.
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _follow(watcher: Watcher, program: Sequence[str]) -> None:
+    printer = session().printer()
+    try:
+        async with watcher:
+            async for batch in watcher:
+                printer.watch(batch)
+                flush()
+                if program:
+                    await run_for_events(batch, program)
+    except CompactedError as error:
+        if error.response is not None:
+            printer.watch(WatchBatch(error.response.header.revision, (), error.response))
+            flush()
+        click.echo(
+            f"watch was canceled ({error.text}; the oldest revision to watch from is "
+            f"{error.compact_revision})",
+            err=True,
+        )
+        raise CommandFailedError(
+            f"watch is canceled by the server (endpoint {error.endpoint})", exit_code=_EXIT_INTERRUPTED
+        ) from None
+    except WatchCanceledError as error:
+        click.echo(for_stderr(f"watch was canceled ({error.text})"), err=True)
+        raise CommandFailedError(
+            f"watch is canceled by the server (endpoint {error.endpoint})", exit_code=_EXIT_INTERRUPTED
+        ) from None
+
+
+async def run_for_events(batch: WatchBatch, program: Sequence[str]) -> None:
+    """Run ``program`` once for each event, with the event in its environment variables.
+
+    Raises:
+        CommandFailedError: The program could not be run, or failed.
+    """
+    for event in batch.events:
+        variables = {
+            "ETCD_WATCH_REVISION": str(batch.revision),
+            "ETCD_WATCH_EVENT_TYPE": quoted(kv_pb2.Event.EventType.Name(event.type)),
+            "ETCD_WATCH_KEY": quoted(event.kv.key),
+            "ETCD_WATCH_VALUE": quoted(event.kv.value),
+        }
+        try:
+            process = await asyncio.create_subprocess_exec(*program, env={**os.environ, **variables})
+        except OSError as error:
+            raise CommandFailedError(f"cannot run {program[0]}: {error.strerror}") from None
+        try:
+            code = await process.wait()
+        except asyncio.CancelledError:
+            # The program may have ended in the meantime.
+            with contextlib.suppress(ProcessLookupError):
+                process.terminate()
+            raise
+        if code != 0:
+            raise CommandFailedError(f"{program[0]} exited with {code}")
+
+
+# -- interactive ---------------------------------------------------------------
+
+
+async def _interactive(client: Client) -> None:
+    """Run the commands on standard input.  The watches end when the input ends."""
+    watchers: list[Watcher] = []
+    async with asyncio.TaskGroup() as group:
+        async for line in _lines_of_stdin():
+            try:
+                words = split_words(line)
+                if not words:
+                    continue
+                if words[0] == "progress":
+                    for watcher in watchers:
+                        await watcher.request_progress()
+                    continue
+                wanted = _parse_line(words)
+            except click.exceptions.Exit:
+                continue  # after ``watch --help``
+            except (ValueError, click.UsageError) as error:
+                message = error.format_message() if isinstance(error, click.UsageError) else str(error)
+                click.echo(f"Invalid command {line.strip()!r}: {message}", err=True)
+                continue
+            for one in wanted:
+                watcher = _watcher(client, one)
+                watchers.append(watcher)
+                group.create_task(_follow(watcher, one.program))
+        raise CommandFailedError("error reading watch request line: EOF", exit_code=_EXIT_INVALID_INPUT)
+
+
+async def _lines_of_stdin() -> AsyncIterator[str]:
+    """Yield the lines of standard input as they are typed.
+
+    A daemon thread reads the file descriptor directly.  Python waits for threads of a pool at exit, and a
+    thread that reads ``sys.stdin`` holds its lock.  With either, Ctrl-C would hang until the user presses
+    Enter.
+    """
+    loop = asyncio.get_running_loop()
+    pieces: asyncio.Queue[bytes] = asyncio.Queue()
+
+    def read() -> None:
+        while True:
+            try:
+                piece = os.read(sys.stdin.fileno(), 65536)
+                loop.call_soon_threadsafe(pieces.put_nowait, piece)
+            except (OSError, RuntimeError):  # RuntimeError: the loop has ended.
+                return
+            if not piece:
+                return
+
+    threading.Thread(target=read, name="stdin", daemon=True).start()
+    rest = b""
+    while piece := await pieces.get():
+        *lines, rest = (rest + piece).split(b"\n")
+        for line in lines:
+            yield line.decode("utf-8", "surrogateescape")
+    if rest:
+        yield rest.decode("utf-8", "surrogateescape")
+
+
+def _parse_line(words: Sequence[str]) -> list[_Wanted]:
+    if words[0] != "watch":
+        raise ValueError("use watch or progress")
+    ctx = watch.make_context("watch", list(words[1:]))
+    return _wanted(ctx.meta.get(_EXEC, ()), ctx.params["more_keys"], ctx.params)

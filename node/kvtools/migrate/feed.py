@@ -1,0 +1,98 @@
+"""Puts the source's stream of changes through the cluster's log."""
+
+import asyncio
+from collections import deque
+from contextlib import aclosing
+from typing import Final
+
+from kvnode.backup.changes import Change, Kind
+from kvnode.pb.follow_pb2 import FollowRequest
+
+from kvtools.changes.errors import BackupError
+from kvtools.changes.reader import ChangeReader
+from kvtools.migrate.steps import PART_BYTES, Steps
+
+__all__ = ["Feed"]
+
+#: Beyond this, the source has to hold its changes back.
+_QUEUED_BYTES: Final = 8 << 20
+
+
+class Feed:
+    """One step is under way at a time, and the next takes all changes that have come meanwhile."""
+
+    def __init__(self, reader: ChangeReader, steps: Steps, revision: int) -> None:
+        self._reader, self._steps = reader, steps
+        #: The last revision that was read, and the last that the cluster has applied.
+        self.read_revision = self.revision = revision
+        #: Encoded changes, and the numbers of the polls that end between them.
+        self._queue: deque[bytes | int] = deque()
+        self._queued_bytes = 0
+        self._applied_poll = 0
+        self._changed = asyncio.Event()
+        self._is_closed = False
+
+    async def read(self) -> None:
+        """Queue the changes, without end."""
+        async with aclosing(self._reader.changes()) as changes:
+            async for change in changes:
+                self.read_revision = change.revision
+                self._add(self._reader.polls if change.kind is Kind.PROGRESS else change.encode())
+                while self._queued_bytes > _QUEUED_BYTES:
+                    await self._wait()
+
+    async def write(self) -> None:
+        """Apply the queued changes, without end."""
+        while True:
+            while not self._queue:
+                await self._wait()
+            data, poll = bytearray(), self._applied_poll
+            while self._queue:
+                if isinstance(item := self._queue[0], int):
+                    poll = item
+                elif data and len(data) + len(item) > PART_BYTES - 100:
+                    break
+                else:
+                    data += item
+                self._queue.popleft()
+            if data:
+                response = await self._steps.send(FollowRequest(step=FollowRequest.CHANGES, data=bytes(data)))
+                self.revision = response.header.revision
+            self._queued_bytes -= len(data)
+            self._applied_poll = poll
+            self._wake()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._wake()
+
+    def compacted(self, revision: int) -> None:
+        """Compact the cluster like the source, without waiting for a poll to find out."""
+        self._add(
+            Change(Kind.COMPACTION, self.read_revision, 0, revision.to_bytes(8, "big", signed=True)).encode()
+        )
+
+    async def reach(self, revision: int) -> None:
+        """Wait until the cluster has this revision."""
+        while self.revision < revision:
+            await self._wait()
+
+    async def sync(self, *, is_whole: bool = False) -> None:
+        """Wait until the cluster has all that the source has now, including leases and users."""
+        poll = self._reader.poll_now(is_whole=is_whole)
+        while self._applied_poll < poll:
+            await self._wait()
+
+    def _add(self, item: bytes | int) -> None:
+        self._queue.append(item)
+        self._queued_bytes += len(item) if isinstance(item, bytes) else 0
+        self._wake()
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def _wait(self) -> None:
+        if self._is_closed:
+            raise BackupError("the stream of changes has ended")
+        await self._changed.wait()

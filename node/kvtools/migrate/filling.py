@@ -1,0 +1,123 @@
+"""Fills the cluster from a snapshot of the source.
+
+Only the records after the cluster's revision are sent.  So the same code goes on after an interrupted fill,
+and catches up with a source that has compacted the revisions that the cluster needed next.
+"""
+
+import asyncio
+import logging
+import struct
+from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, groupby
+from pathlib import Path
+from typing import Final
+
+from kvclient.client import Client
+from kvnode.backup.changes import Change, Kind, encode_leases, encode_records
+from kvnode.backup.replay import is_about_users
+from kvnode.etcd_files.opening import open_snapshot
+from kvnode.mvcc.records import key_of_record
+from kvnode.pb.follow_pb2 import FollowRequest
+from kvnode.storage.keyspace import LEASE_PREFIX, REVISION_PREFIX, is_seal_key, split_revision_key
+
+from kvtools.changes.download import downloaded
+from kvtools.changes.errors import BackupError
+from kvtools.migrate.steps import PART_BYTES, Steps
+
+__all__ = ["fill", "fill_requests"]
+
+Record = tuple[bytes, bytes]
+
+#: A lease's ID in its key, and its TTL at the beginning of its record.
+_NUMBER: Final = struct.Struct(">q")
+#: Leaves room for one more revision of the usual size, so that few requests need parts.
+_PIECE_BYTES: Final = PART_BYTES * 2 // 3
+_REPORT_S: Final = 10.0
+
+log = logging.getLogger(__name__)
+
+
+async def fill(source: Client, steps: Steps, revision: int, scratch: Path | None) -> None:
+    """Bring a cluster that is at ``revision`` to the source's current state."""
+    loop = asyncio.get_running_loop()
+    async with downloaded(source, scratch) as path:
+        requests, thread = _requests_of(path, revision), ThreadPoolExecutor(1)
+        reading = loop.run_in_executor(thread, next, requests, None)
+        try:
+            reported_s = loop.time()
+            while (request := await reading) is not None:
+                reading = loop.run_in_executor(thread, next, requests, None)
+                reached = (await steps.send(request)).header.revision
+                if loop.time() > reported_s + _REPORT_S:
+                    reported_s = loop.time()
+                    log.info("filled up to revision %d", reached)
+        finally:
+            # The thread uses the file, which is closed next.
+            reading.cancel()
+            await loop.run_in_executor(thread, requests.close)
+            thread.shutdown()
+
+
+def _requests_of(path: Path, revision: int) -> Generator[FollowRequest, None, None]:
+    with open_snapshot(path) as snapshot:
+        header = snapshot.header
+        yield from fill_requests(snapshot.records(), header.revision, header.compact_revision, revision)
+
+
+def fill_requests(
+    records: Iterable[Record], snapshot_revision: int, compact_revision: int, revision: int
+) -> Iterator[FollowRequest]:
+    """Yield the steps that bring a cluster at ``revision`` to the state in a snapshot's records."""
+    if snapshot_revision < revision:
+        raise BackupError(f"the source's snapshot has only revision {snapshot_revision}, not {revision}")
+    ttls_s: dict[int, int] = {}
+    users: dict[bytes, bytes] = {}
+    #: By the hash of a key, its version at ``revision``.  Needed only if deletions since then were compacted.
+    kept: dict[int, bytes] | None = {} if 1 < revision < compact_revision else None
+    newer: Iterable[Record] = ()
+    rest = (record for record in records if record[0] < REVISION_PREFIX or not is_seal_key(record[0]))
+    for key, value in rest:
+        if key.startswith(LEASE_PREFIX):
+            ttls_s[_NUMBER.unpack_from(key, 1)[0]] = max(_NUMBER.unpack_from(value)[0], 1)
+        elif is_about_users(key):
+            users[key] = value
+        elif key >= REVISION_PREFIX:
+            main, _, is_deletion = split_revision_key(key)
+            if main > revision:
+                newer = chain([(key, value)], rest)
+                break
+            if kept is not None and is_deletion:
+                kept.pop(hash(key_of_record(value)), None)
+            elif kept is not None:
+                kept[hash(key_of_record(value))] = key[1:]
+    users_change = Change(Kind.USERS, snapshot_revision, 0, encode_records(users))
+    if revision == 1 and users:
+        # Otherwise anybody could end the fill, and read what has arrived.
+        yield FollowRequest(step=FollowRequest.CHANGES, data=users_change.encode())
+    revisions = ((main, dict(group)) for main, group in groupby(newer, _main_of))
+    pieces: Iterable[tuple[int, dict[bytes, bytes]]] = revisions
+    if kept is not None:
+        first = next(revisions, (0, {}))
+        is_next = first[0] == revision + 1
+        data = encode_records(first[1] if is_next else {})
+        yield FollowRequest(step=FollowRequest.REFILL, data=data, kept=b"".join(sorted(kept.values())))
+        pieces = revisions if is_next else chain([first], revisions)
+    piece = bytearray()
+    for _, some in pieces:
+        piece += encode_records(some)
+        if len(piece) >= _PIECE_BYTES:
+            yield FollowRequest(step=FollowRequest.FILL, data=bytes(piece))
+            piece.clear()
+    yield FollowRequest(step=FollowRequest.FILL, data=bytes(piece))
+    others = (
+        (Kind.ALL_LEASES, encode_leases(ttls_s)),
+        (Kind.USERS, users_change.data),
+        (Kind.COMPACTION, _NUMBER.pack(compact_revision)),
+    )
+    data = b"".join(Change(kind, snapshot_revision, 0, data).encode() for kind, data in others)
+    yield FollowRequest(step=FollowRequest.END_FILL, revision=snapshot_revision, data=data)
+
+
+def _main_of(record: Record) -> int:
+    return int.from_bytes(record[0][1:9], "big")

@@ -1,0 +1,133 @@
+"""Makes the members' calls to the source."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
+from typing import Final
+
+from grpc import aio
+from kvclient import methods
+from kvclient.client import Client
+from kvclient.connection import error_from_rpc
+from kvclient.errors import ConnectionFailedError, KvClientError, was_refused
+from kvnode.pb.follow_pb2 import RelayAnswer, RelayCall
+from kvnode.pb.rpc_pb2 import CompactionRequest, CompactionResponse, RangeResponse, ResponseHeader
+from kvnode.status import StatusCode
+
+from kvtools.changes.errors import BackupError
+from kvtools.changes.reader import current
+from kvtools.migrate.feed import Feed
+
+__all__ = ["FENCED", "Passing"]
+
+#: How a server with a CORRUPT alarm refuses a write.
+FENCED: Final = "etcdserver: corrupt cluster"
+#: As long as a member waits.
+_TIMEOUT_S: Final = 7.0
+
+_PATHS: Final = {
+    RelayCall.PUT: methods.PUT.path,
+    RelayCall.DELETE_RANGE: methods.DELETE_RANGE.path,
+    RelayCall.TXN: methods.TXN.path,
+    RelayCall.COMPACT: methods.COMPACT.path,
+    RelayCall.LEASE_GRANT: methods.LEASE_GRANT.path,
+    RelayCall.LEASE_REVOKE: methods.LEASE_REVOKE.path,
+    # On the wire, a stream of one message each way is a unary call.
+    RelayCall.LEASE_KEEP_ALIVE: methods.LEASE_KEEP_ALIVE.path,
+    RelayCall.LEASE_TIME_TO_LIVE: methods.LEASE_TIME_TO_LIVE.path,
+    RelayCall.LEASE_LEASES: methods.LEASE_LEASES.path,
+}
+_REPEATABLE: Final = frozenset(
+    {RelayCall.REVISION, RelayCall.LEASE_KEEP_ALIVE, RelayCall.LEASE_TIME_TO_LIVE, RelayCall.LEASE_LEASES}
+)
+#: The answers to these have the source's newest revision.
+_LINEARIZABLE: Final = frozenset({RelayCall.REVISION, RelayCall.PUT, RelayCall.DELETE_RANGE, RelayCall.TXN})
+
+
+class Passing:
+    """Calls pass only while there is a `feed`, because their revisions must come back through it."""
+
+    def __init__(self, source: Client) -> None:
+        self._source = source
+        self.source_id = 0
+        self.feed: Feed | None = None
+        #: Why the cluster doesn't follow at the moment.
+        self.problem = "the follower is starting"
+        self._is_paused = False
+        self._running = 0
+        self._is_idle = asyncio.Event()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Return writes to the members, which try again.
+
+        Renewals go on.  Otherwise leases could expire at the source during a switch that is then refused.
+        """
+        self._is_paused = True
+        try:
+            yield
+        finally:
+            self._is_paused = False
+
+    async def drain(self) -> None:
+        """Wait for the writes that began before the pause."""
+        while self._running:
+            self._is_idle.clear()
+            await self._is_idle.wait()
+
+    async def answer(self, call: RelayCall) -> RelayAnswer:
+        feed, is_write = self.feed, call.method not in _REPEATABLE
+        if feed is None or (self._is_paused and is_write):
+            return RelayAnswer(id=call.id, may_repeat=True, text=self.problem or "the switch is under way")
+        self._running += is_write
+        try:
+            return RelayAnswer(id=call.id, response=await self._call(call, feed))
+        except BackupError as error:
+            return RelayAnswer(id=call.id, may_repeat=True, text=str(error))
+        except KvClientError as error:
+            is_lost = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+            was_not_made = isinstance(error, ConnectionFailedError) or was_refused(error.text)
+            if was_not_made or error.text == FENCED or (is_lost and not is_write):
+                return RelayAnswer(id=call.id, may_repeat=True, text=f"the source has failed: {error}")
+            if is_lost and not error.text.startswith("etcdserver: "):
+                text = f"etcdserver: request timed out at the source of this cluster: {error.text}"
+                return RelayAnswer(id=call.id, code=StatusCode.UNAVAILABLE, text=text)
+            return RelayAnswer(id=call.id, code=error.code, text=error.text)
+        finally:
+            self._running -= is_write
+            self._is_idle.set()
+
+    async def _call(self, call: RelayCall, feed: Feed) -> bytes:
+        reached = feed.read_revision
+        if call.method == RelayCall.COMPACT:
+            # Otherwise it could take away revisions that the cluster still needs.
+            await feed.reach((await current(self._source)).revision)
+        if call.method == RelayCall.REVISION:
+            response = RangeResponse(header=await current(self._source)).SerializeToString()
+        else:
+            response = await self._send(_PATHS[call.method], call.request)
+        if call.method == RelayCall.COMPACT:
+            feed.compacted(CompactionRequest.FromString(call.request).revision)
+        elif call.method in _LINEARIZABLE:
+            # All responses have their header in the same field, so one type can stand for all.
+            self._check(CompactionResponse.FromString(response).header, reached)
+        return response
+
+    def _check(self, header: ResponseHeader, reached: int) -> None:
+        if header.cluster_id != self.source_id or header.revision < reached:
+            raise KvClientError("the source was replaced or restored", code=StatusCode.UNAVAILABLE)
+
+    async def _send(self, path: str, request: bytes) -> bytes:
+        """Call without a token: if the source has just turned authentication on, it must refuse the call."""
+        connections = self._source._connections
+        async with AsyncExitStack() as stack:
+            channel, endpoint = await connections.channel(stack)
+            call: aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(path)
+            try:
+                response = await call(request, timeout=_TIMEOUT_S)
+            except aio.AioRpcError as failure:
+                error = error_from_rpc(failure, endpoint, is_write=True)
+                if error.is_maybe_applied or was_refused(error.text):
+                    connections.avoid(endpoint)
+                raise error from None
+        return response

@@ -1,0 +1,161 @@
+"""Keeps a stream open to each member.  Calls for the source come in; answers and reports go out."""
+
+import asyncio
+import logging
+from collections import deque
+from contextlib import AsyncExitStack, suppress
+from typing import Final
+
+from grpc import aio
+from kvclient.client import Client
+from kvclient.connection import error_from_rpc
+from kvclient.errors import KvClientError
+from kvclient.methods import MEMBER_LIST
+from kvclient.tokens import token_metadata
+from kvnode.pb.follow_pb2 import RelayAnswer, RelayCall, RelayRequest, RelayResponse
+from kvnode.pb.rpc_pb2 import MemberListRequest
+
+from kvtools.migrate.forwarding import Passing
+from kvtools.migrate.steps import PART_BYTES
+
+__all__ = ["Relays"]
+
+_PATH: Final = "/kvcluster.Follow/Relay"
+#: A member takes only small messages, so a larger answer goes in parts.
+_PIECE_BYTES: Final = PART_BYTES // 2
+_RETRY_S: Final = 0.2
+_MEMBERS_S: Final = 2.0
+_LEAVE_S: Final = 8.0
+
+_Call = aio.StreamStreamCall[RelayRequest, RelayResponse]
+
+log = logging.getLogger(__name__)
+
+
+class _Stream:
+    """What waits to be sent to one member."""
+
+    def __init__(self, report: RelayRequest) -> None:
+        self.report: RelayRequest | None = report
+        self.answers: deque[RelayAnswer] = deque()
+        self.is_due = asyncio.Event()
+        self.is_due.set()
+        self.has_ended = asyncio.Event()
+
+    def take(self) -> RelayRequest:
+        """Return the next message."""
+        message = RelayRequest()
+        if self.report is not None:
+            message.CopyFrom(self.report)
+        self.report, size_bytes = None, 0
+        while self.answers and size_bytes < _PIECE_BYTES:
+            message.answers.append(answer := self.answers.popleft())
+            size_bytes += answer.ByteSize()
+        if not self.answers:
+            self.is_due.clear()
+        return message
+
+
+class Relays:
+    """The streams to the cluster's endpoints, and to the client URLs that its members advertise."""
+
+    def __init__(self, target: Client, passing: Passing, follower: int) -> None:
+        self._target, self._passing, self._follower = target, passing, follower
+        self._streams: set[_Stream] = set()
+        self._calls: set[asyncio.Task[None]] = set()
+        self._is_leaving = False
+
+    async def run(self) -> None:
+        tasks: dict[str, asyncio.Task[None]] = {}
+        urls = set(self._target.endpoints)
+        async with asyncio.TaskGroup() as group:
+            try:
+                while True:
+                    with suppress(KvClientError):
+                        members = (await self._target.call(MEMBER_LIST, MemberListRequest())).members
+                        urls = {*self._target.endpoints, *(url for one in members for url in one.clientURLs)}
+                    for url in tasks.keys() - urls:
+                        tasks.pop(url).cancel()
+                    tasks |= {url: group.create_task(self._keep(url)) for url in urls - tasks.keys()}
+                    await asyncio.sleep(_MEMBERS_S)
+            finally:
+                for call in self._calls:
+                    call.cancel()
+
+    def report(self, source_revision: int = 0) -> None:
+        """Tell all members how following goes."""
+        for stream in self._streams:
+            stream.report = self._report(source_revision)
+            stream.is_due.set()
+
+    async def leave(self) -> None:
+        """Answer the calls that are under way, and take no more."""
+        self._is_leaving = True
+        self.report()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LEAVE_S):
+                for stream in list(self._streams):
+                    await stream.has_ended.wait()
+
+    def _report(self, source_revision: int) -> RelayRequest:
+        return RelayRequest(
+            follower=self._follower,
+            source_revision=source_revision,
+            problem=self._passing.problem,
+            is_leaving=self._is_leaving,
+        )
+
+    async def _keep(self, url: str) -> None:
+        tokens, token, last = self._target._connections.tokens, "", ""
+        while not self._is_leaving:
+            try:
+                token = await tokens.current()
+                await self._serve(url, token)
+            except (KvClientError, ValueError) as error:  # ValueError: the URL is of no use to this client
+                with suppress(KvClientError):
+                    if isinstance(error, KvClientError) and await tokens.renewed_after(error, token):
+                        last = str(error)
+                if str(error) != last:
+                    log.warning("no stream to the member at %s: %s", url, error)
+                last = str(error)
+            await asyncio.sleep(_RETRY_S)
+
+    async def _serve(self, url: str, token: str) -> None:
+        async with AsyncExitStack() as stack:
+            channel, _ = await self._target._connections.channel(stack, url)
+            open_call = channel.stream_stream(_PATH, RelayRequest.SerializeToString, RelayResponse.FromString)
+            call: _Call = open_call(  # type: ignore[assignment]
+                metadata=aio.Metadata(*token_metadata(token))
+            )
+            stack.callback(call.cancel)
+            stream = _Stream(self._report(0))
+            self._streams.add(stream)
+            stack.callback(stream.has_ended.set)
+            stack.callback(self._streams.discard, stream)
+            stack.callback(asyncio.create_task(_send(call, stream)).cancel)
+            try:
+                while isinstance(message := await call.read(), RelayResponse):
+                    for one in message.calls:
+                        task = asyncio.create_task(self._answer(one, stream))
+                        self._calls.add(task)
+                        task.add_done_callback(self._calls.discard)
+            except aio.AioRpcError as error:
+                raise error_from_rpc(error, url) from None
+
+    async def _answer(self, call: RelayCall, stream: _Stream) -> None:
+        answer = await self._passing.answer(call)
+        response = answer.response
+        last = max(len(response) - 1, 0) // _PIECE_BYTES * _PIECE_BYTES
+        for start in range(0, last, _PIECE_BYTES):
+            part = response[start : start + _PIECE_BYTES]
+            stream.answers.append(RelayAnswer(id=answer.id, response=part, has_more=True))
+        answer.response = response[last:]
+        stream.answers.append(answer)
+        stream.is_due.set()
+
+
+async def _send(call: _Call, stream: _Stream) -> None:
+    with suppress(aio.AioRpcError, asyncio.InvalidStateError):  # reading gets the reason
+        while True:
+            await stream.is_due.wait()
+            await call.write(stream.take())

@@ -1,0 +1,210 @@
+"""A bucket of S3 or Google Cloud Storage, or a container of Azure Blob, as a store."""
+
+import io
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from itertools import chain
+from typing import Any, Final, TypeVar
+
+import obstore
+from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
+
+from kvtools.stores.base import PIECE_BYTES, Entry, Store, StoreOptions
+from kvtools.stores.clouds import Client, connect, region_of
+from kvtools.stores.errors import DeniedError, MissingError, StoreError
+from kvtools.stores.pipes import written_by
+
+__all__ = ["Bucket"]
+
+_T = TypeVar("_T")
+_FAILURES: Final = (BaseError, OSError, ValueError)
+_PART_BYTES: Final = 8 << 20
+_PLANNED_PARTS: Final = 5000
+"""S3 allows twice as many, so the estimate may be too low. R2 demands that all parts have one size."""
+_PARALLEL_PARTS: Final = 3
+
+
+class Bucket(Store):
+    def __init__(self, scheme: str, bucket: str, prefix: str, options: StoreOptions) -> None:
+        self._scheme, self._bucket, self._options = scheme, bucket, options
+        self._url = f"{scheme}://{bucket}/{prefix}" if prefix else f"{scheme}://{bucket}"
+        if {".", ".."} & set(prefix.split("/")):
+            raise StoreError(f"{self} can't be used: a folder in a bucket can't be named '.' or '..'")
+        # obstore refuses these characters in a key, and S3 doesn't. So they become part of the endpoint.
+        is_odd = scheme == "s3" and re.search(r"//|/$|[\x00-\x1f\x7f]", prefix)
+        self._root = prefix if is_odd else ""
+        self._prefix = f"{prefix}/" if prefix and not is_odd else ""
+        self._has_checksums = False
+        self._client = self._connect()
+
+    def url(self, name: str = "") -> str:
+        return f"{self._url}/{name}" if name else self._url
+
+    def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
+        part = max(_PART_BYTES, size_hint // _PLANNED_PARTS)
+
+        def copy(file: io.BufferedIOBase) -> None:
+            for piece in [data] if isinstance(data, bytes) else data:
+                for start in range(0, len(piece), PIECE_BYTES):
+                    file.write(piece[start : start + PIECE_BYTES])
+
+        def send(client: Client) -> None:
+            pieces = iter(body)
+            content = pieces if is_large else b"".join(pieces)
+            key = self._prefix + name
+            obstore.put(
+                client, key, content, use_multipart=is_large, chunk_size=part, max_concurrency=_PARALLEL_PARTS
+            )
+
+        # In a thread of its own, so that `data` may come from a bucket: obstore's calls can't be nested.
+        with closing(written_by(copy)) as source:
+            body = _Body(source, (_PARALLEL_PARTS + 2) * part)
+            is_large = any(body.size > part for _ in body)
+            try:
+                self._call(name, "written", send, lambda: body.is_repeatable)
+            finally:
+                if body.error is not None:
+                    raise body.error
+        return body.size
+
+    def get(self, name: str) -> Iterator[bytes]:
+        options: Any = {}
+        position = failures = 0
+        while True:
+            answer = self._call(
+                name, "read", lambda to: obstore.get(to, self._prefix + name, options=options)
+            )
+            size, tag = answer.meta["size"], answer.meta["e_tag"]
+            try:
+                for piece in answer.stream(PIECE_BYTES):
+                    position, failures = position + len(piece), 0
+                    yield bytes(piece)
+            except _FAILURES as error:
+                failures += 1
+                if failures > self._options.retries:
+                    raise _explain(self.url(name), "read", error) from error
+                time.sleep(0.1 * 2**failures)
+                if position < size:
+                    # The tag makes sure that the rest belongs to the same file.
+                    options.update({"range": (position, size)}, **({"if_match": tag} if tag else {}))
+                    continue
+            return
+
+    def exists(self, name: str) -> bool:
+        with suppress(MissingError):
+            return bool(self._call(name, "read", lambda client: obstore.head(client, self._prefix + name)))
+        return False
+
+    def delete(self, name: str) -> None:
+        with suppress(MissingError):
+            self._call(name, "deleted", lambda client: obstore.delete(client, self._prefix + name))
+
+    def scan(self, folder: str = "") -> Iterator[Entry]:
+        if self._root:
+            raise StoreError(f"{self} can't be listed: its name has '//' or a control character")
+        top = (self._prefix + folder).rstrip("/") or None
+
+        def begin(client: Client) -> Iterator[Any]:
+            pages = iter(obstore.list(client, top, chunk_size=1000))
+            return chain(next(pages, ()), chain.from_iterable(pages))
+
+        found = self._call(folder, "listed", begin)
+        try:
+            for one in found:
+                if (path := one["path"]) != top:  # what a cloud's console makes for an empty folder
+                    yield Entry(
+                        path.removeprefix(self._prefix), one["size"], one["last_modified"].timestamp()
+                    )
+        except _FAILURES as error:
+            raise _explain(self.url(folder), "listed", error) from error
+
+    def _connect(self) -> Client:
+        try:
+            return connect(
+                self._scheme, self._bucket, self._options, root=self._root, has_checksums=self._has_checksums
+            )
+        except _FAILURES as error:
+            raise _explain(self._url, "opened", error) from error
+
+    def _call(
+        self,
+        name: str,
+        verb: str,
+        call: Callable[[Client], _T],
+        can_repeat: Callable[[], bool] = lambda: True,
+    ) -> _T:
+        repeats = 2  # for the region, and for checksums
+        while True:
+            client = self._client
+            try:
+                return call(client)
+            except _FAILURES as error:
+                if not (repeats and can_repeat() and (client is not self._client or self._adapt(str(error)))):
+                    raise _explain(self.url(name), verb, error) from error
+                repeats -= 1
+
+    def _adapt(self, refusal: str) -> bool:
+        """Learn from a refusal what this bucket needs. Returns whether another try makes sense."""
+        if self._scheme != "s3":
+            return False
+        if not self._has_checksums and re.search(r"content-?md5|x-amz-(sdk-)?checksum", refusal, re.I):
+            # Object Lock demands checksums, and R2 and others refuse them.
+            self._has_checksums = True
+        elif re.search(r"redirect|400 Bad", refusal, re.I) and (
+            region := region_of(self._bucket, self._options)
+        ):
+            self._options = replace(self._options, region=region)
+        else:
+            return False
+        self._client = self._connect()
+        return True
+
+
+class _Body:
+    """The pieces of an upload. It can start again until it has read more than ``limit`` bytes."""
+
+    def __init__(self, source: Iterator[bytes], limit: int) -> None:
+        self.size = 0
+        self.error: BaseException | None = None
+        self._source, self._limit = source, limit
+        self._kept: list[bytes] = []
+
+    @property
+    def is_repeatable(self) -> bool:
+        return self.size <= self._limit and self.error is None
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain(iter(self._kept), iter(self._next, None))
+
+    def _next(self) -> bytes | None:
+        try:
+            piece = next(self._source, None)
+        except BaseException as error:
+            self.error = error
+            raise
+        if piece is not None:
+            self.size += len(piece)
+            self._kept.append(piece)
+            if not self.is_repeatable:
+                self._kept.clear()
+        return piece
+
+
+def _explain(url: str, verb: str, error: Exception) -> StoreError:
+    """obstore's errors fill a screen. Keep the store's own words, or the innermost cause."""
+    summary, _, details = str(error).partition("\n\nDebug source:")
+    said = [found[1] for tag in ("Code", "Message") if (found := re.search(f"<{tag}>([^<\n]+)", summary))]
+    # A URL's query may hold a signature.
+    cause = ": ".join(said) or " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary).split())[:500]
+    if certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", details):
+        cause = f"the store's certificate is not trusted ({certificate[1]}). Check its names and its CA"
+    elif not said and (inner := re.findall(r'message: "([^"]+)"|(TimedOut)|"(dns error)"', details)):
+        cause += f": {''.join(inner[-1])}"
+    is_about_file = verb in ("read", "deleted") and not re.search("NoSuchBucket|ContainerNotFound", cause)
+    if isinstance(error, FileNotFoundError) and is_about_file:
+        return MissingError(f"{url} does not exist")
+    kind = DeniedError if isinstance(error, PermissionDeniedError | UnauthenticatedError) else StoreError
+    return kind(f"{url} can't be {verb}: {cause}")

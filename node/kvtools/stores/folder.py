@@ -1,0 +1,122 @@
+"""A folder as a store. obstore has one too, but it doesn't sync its files."""
+
+import os
+import re
+import secrets
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from kvtools.stores.base import PIECE_BYTES, Entry, Store
+from kvtools.stores.errors import DeniedError, MissingError, StoreError
+
+__all__ = ["Folder"]
+
+_UNFINISHED: Final = re.compile(r".*\.[0-9a-f]{8}\.part")
+_ABANDONED_S: Final = 3600
+"""An unfinished file that hasn't grown for so long belongs to a writer that was killed."""
+
+
+class Folder(Store):
+    def __init__(self, root: Path) -> None:
+        self._root = root.absolute()
+        self._swept: set[Path] = set()
+
+    def url(self, name: str = "") -> str:
+        return str(self._root / name)
+
+    def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
+        path, size = self._path(name), 0
+        # Not with `tempfile`: only this user could read the file then.
+        part = path.with_name(f"{path.name}.{secrets.token_hex(4)}.part")
+        with _explained(path, "written"):
+            _make(path.parent)
+            self._sweep(path.parent)
+            file = part.open("xb")
+        try:
+            for piece in [data] if isinstance(data, bytes) else data:
+                with _explained(path, "written"):
+                    size += file.write(piece)
+            with _explained(path, "written"):
+                file.flush()
+                os.fsync(file.fileno())
+                part.replace(path)
+                _sync(path.parent)
+        finally:
+            with suppress(OSError):
+                part.unlink()
+            with suppress(OSError):
+                file.close()
+        return size
+
+    def get(self, name: str) -> Iterator[bytes]:
+        path = self._path(name)
+        with _explained(path, "read"), path.open("rb") as file:
+            while piece := file.read(PIECE_BYTES):
+                yield piece
+
+    def exists(self, name: str) -> bool:
+        with _explained(self._path(name), "read"):
+            return self._path(name).is_file()
+
+    def delete(self, name: str) -> None:
+        with _explained(self._path(name), "deleted"):
+            self._path(name).unlink(missing_ok=True)
+
+    def scan(self, folder: str = "") -> Iterator[Entry]:
+        top = self._path(folder)
+        with _explained(top, "listed"):
+            yield from self._walk(top)
+
+    def _walk(self, folder: Path) -> Iterator[Entry]:
+        start = "" if folder == self._root else f"{folder.relative_to(self._root)}/"
+        # Whatever is missing was deleted meanwhile. A volume's lost+found belongs to root.
+        with suppress(FileNotFoundError), os.scandir(folder) as files:
+            for file in files:
+                if file.is_dir():
+                    yield from () if file.name == "lost+found" else self._walk(folder / file.name)
+                elif not _UNFINISHED.fullmatch(file.name):
+                    with suppress(FileNotFoundError):
+                        found = file.stat()
+                        yield Entry(start + file.name, found.st_size, found.st_mtime)
+
+    def _path(self, name: str) -> Path:
+        if name.startswith("/") or ".." in name.split("/"):
+            raise StoreError(f"{name!r} is not a name inside {self}")
+        return self._root / name
+
+    def _sweep(self, folder: Path) -> None:
+        if folder not in self._swept:
+            self._swept.add(folder)
+            for path in folder.glob("*.part"):
+                with suppress(OSError):
+                    if _UNFINISHED.fullmatch(path.name) and time.time() - path.stat().st_mtime > _ABANDONED_S:
+                        path.unlink()
+
+
+def _make(folder: Path) -> None:
+    if not folder.exists():
+        _make(folder.parent)
+        folder.mkdir(exist_ok=True)
+        _sync(folder.parent)
+
+
+def _sync(folder: Path) -> None:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def _explained(path: Path, verb: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) and verb == "read":
+            raise MissingError(f"{path} does not exist") from error
+        kind = DeniedError if isinstance(error, PermissionError) else StoreError
+        raise kind(f"{path} can't be {verb}: {error.strerror}") from error

@@ -1,0 +1,108 @@
+"""Compresses with zstd and encrypts with age, so that `age -d -i KEY FILE | zstd -d` reads the result."""
+
+import io
+import secrets
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Final
+
+from kvtools.stores.base import PIECE_BYTES
+from kvtools.stores.errors import DamagedError, WrongKeyError
+from kvtools.stores.key import Key
+from kvtools.stores.pipes import Source, written_by
+
+__all__ = ["pack", "suffix", "unpack"]
+
+_AGE: Final = b"age-encryption.org/"
+_ZSTD: Final = b"\x28\xb5\x2f\xfd"
+
+
+def suffix(key: Key | None = None, compress: bool = True) -> str:
+    """The usual end of the name of such a file."""
+    return (".zst" if compress else "") + (".age" if key else "")
+
+
+def pack(pieces: Iterable[bytes], key: Key | None = None, *, compress: bool = True) -> Iterator[bytes]:
+    """The packed file. With a key, ``pieces`` is read in another thread."""
+    packed = _compressed(pieces) if compress else iter(pieces)
+    return _encrypted(packed, key) if key else packed
+
+
+def unpack(pieces: Iterable[bytes], key: Key | None = None, *, name: str = "the file") -> Iterator[bytes]:
+    """The content of a file. Its first bytes tell how it is packed; a plain file passes unchanged.
+
+    Damage may show only at the end, so rely on nothing before the iterator has ended.
+
+    Raises:
+        DamagedError, WrongKeyError
+    """
+    start, pieces = _peek(pieces)
+    if start.startswith(_AGE):
+        start, pieces = _peek(_decrypted(pieces, key, name))
+    yield from _decompressed(pieces, name) if start.startswith(_ZSTD) else pieces
+
+
+def _peek(pieces: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
+    start, rest = b"", iter(pieces)
+    while len(start) < len(_AGE) and (piece := next(rest, None)) is not None:
+        start += piece
+    return start, chain([start], rest)
+
+
+def _compressed(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    import zstandard
+
+    compressor = zstandard.ZstdCompressor(level=1, write_checksum=True).compressobj()
+    yield from filter(None, map(compressor.compress, pieces))
+    yield compressor.flush()
+
+
+def _decompressed(pieces: Iterable[bytes], name: str) -> Iterator[bytes]:
+    import zstandard
+
+    # Only this reader limits its output, but it doesn't notice a missing end. So a frame of our own follows
+    # the file, and its content comes out only if the file's last frame was whole.
+    mark = secrets.token_bytes(16) * 16
+    source = Source(chain(pieces, [zstandard.compress(mark)]))
+    file = io.BufferedReader(source)
+    reader = zstandard.ZstdDecompressor().stream_reader(file, PIECE_BYTES, read_across_frames=True)
+    held = b""
+    try:
+        while piece := reader.read(PIECE_BYTES):
+            if held and len(piece) >= len(mark):
+                yield held
+                held = b""
+            held += piece
+    except zstandard.ZstdError as error:
+        source.check()
+        raise DamagedError(f"{name} is damaged or cut off: {error}") from error
+    source.check()
+    if not held.endswith(mark):
+        raise DamagedError(f"{name} is damaged or cut off: its compressed data have no end")
+    yield held[: -len(mark)]
+
+
+def _encrypted(pieces: Iterable[bytes], key: Key) -> Iterator[bytes]:
+    import pyrage
+
+    source = Source(pieces)
+    file = io.BufferedReader(source, PIECE_BYTES)
+    yield from written_by(lambda output: pyrage.encrypt_io(file, output, list(key.recipients)))
+    source.check()
+
+
+def _decrypted(pieces: Iterable[bytes], key: Key | None, name: str) -> Iterator[bytes]:
+    import pyrage
+
+    if key is None or not key.identities:
+        raise WrongKeyError(f"{name} is encrypted, and no secret key was given")
+    source = Source(pieces)
+    file = io.BufferedReader(source, PIECE_BYTES)
+    try:
+        yield from written_by(lambda output: pyrage.decrypt_io(file, output, list(key.identities)))
+    except (pyrage.DecryptError, OSError) as error:
+        source.check()
+        if "no matching keys" in str(error).lower():
+            raise WrongKeyError(f"{name} is encrypted with another key, or its start is damaged") from error
+        raise DamagedError(f"{name} is damaged or cut off: {error}") from error
+    source.check()
