@@ -2,9 +2,10 @@
 
 A wheel contains the compiled modules.  An editable install runs the sources, so that edits take effect.
 In a checkout, ``make compiled`` runs ``setup.py compile``.  Members then use the compiled modules until one
-of their sources changes (``kvnode.compiled``).  Without a C compiler, everything runs as Python.
+of their sources or imports changes (``kvnode.compiled``).  Without a C compiler, everything runs as Python.
 """
 
+import ast
 import compileall
 import hashlib
 import json
@@ -13,6 +14,8 @@ import shutil
 import sys
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
+from importlib.metadata import version
+from importlib.util import resolve_name
 from pathlib import Path
 
 from setuptools import Command, setup
@@ -23,6 +26,7 @@ NODE = Path("node")
 MAX_COMPILERS = 8
 #: Without these, each call from one compiled function to another goes through the dynamic linker's table.
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
+OPT_LEVEL = os.environ.get("MYPYC_OPT_LEVEL", "2")
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
 api/catch_up api/gate api/services/kv api/services/reading api/services/watch api/token_wait
@@ -62,7 +66,7 @@ def extensions() -> list:
             "--follow-imports=silent",
             *(str(NODE / "kvnode" / f"{module}.py") for module in MODULES),
         ],
-        opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),
+        opt_level=OPT_LEVEL,
         debug_level="0",
         multi_file=True,
         group_name="kvnode",
@@ -71,6 +75,48 @@ def extensions() -> list:
     for extension in found:
         extension.extra_compile_args = [*extension.extra_compile_args, *C_FLAGS]
     return found
+
+
+def imports_of(module: str, source: bytes) -> list[str]:
+    """The dotted names that a module imports.  Not all of them are modules."""
+    names = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            origin = resolve_name("." * node.level + (node.module or ""), module.rpartition(".")[0])
+            names += [origin, *(f"{origin}.{alias.name}" for alias in node.names)]
+    return names
+
+
+def inputs() -> dict:
+    """Everything that determines the machine code.
+
+    That includes all modules that the compiled ones import, even indirectly: mypyc copies their ``Final``
+    constants, and relies on their types.
+    """
+    hashes, stamps = {}, {}
+    waiting = [f"kvnode.{module.replace('/', '.')}" for module in MODULES]
+    while waiting:
+        name = waiting.pop()
+        if (NODE / name.replace(".", "/")).is_dir():
+            name += ".__init__"
+        path = NODE / f"{name.replace('.', '/')}.py"
+        if name not in hashes and path.exists():
+            # A member skips the hash if a file's time and size match.  Read these before the content, so
+            # that an edit in between causes a mismatch.
+            status = path.stat()
+            source = path.read_bytes()
+            stamps[name] = [status.st_mtime_ns, status.st_size]
+            hashes[name] = hashlib.sha256(source).hexdigest()
+            waiting += imports_of(name, source)
+    settings = {
+        "setup.py": hashlib.sha256(Path(__file__).read_bytes()).hexdigest(),
+        "mypy": version("mypy"),
+        "opt_level": OPT_LEVEL,
+        **{name: os.environ.get(name) for name in ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS")},
+    }
+    return {"sources": hashes, "stamps": stamps, "settings": settings}
 
 
 class BuildExtensions(build_ext):
@@ -113,16 +159,11 @@ class Compile(Command):
         compileall.compile_dir(NODE, quiet=1)
         target = Path("build", "compiled", sys.implementation.cache_tag)
         listed = target / "sources.json"
-        names = {f"kvnode.{module.replace('/', '.')}": NODE / "kvnode" / f"{module}.py" for module in MODULES}
-        # A member skips the hash if a file's time and size match.  Read these before the content, so that
-        # an edit in between causes a mismatch.
-        status = {name: path.stat() for name, path in names.items()}
-        stamps = {name: [each.st_mtime_ns, each.st_size] for name, each in status.items()}
-        hashes = {name: hashlib.sha256(path.read_bytes()).hexdigest() for name, path in names.items()}
+        current = inputs()
         if listed.exists():
             known = json.loads(listed.read_text())
-            if known["sources"] == hashes:
-                listed.write_text(json.dumps(known | {"stamps": stamps}))
+            if all(known.get(part) == current[part] for part in ("sources", "settings")):
+                listed.write_text(json.dumps(known | current))
                 return
         print("Compiling the busiest modules of kvnode; this takes two minutes or more", file=sys.stderr)
         shutil.rmtree(target, ignore_errors=True)
@@ -135,10 +176,11 @@ class Compile(Command):
                 extension.name: os.path.relpath(build.get_ext_fullpath(extension.name), target)
                 for extension in build.extensions
             }
-            listed.write_text(json.dumps({"sources": hashes, "stamps": stamps, "files": files}))
+            listed.write_text(json.dumps(current | {"files": files}))
 
 
-setup(
-    ext_modules=extensions() if "bdist_wheel" in sys.argv else [],
-    cmdclass={"build_ext": BuildExtensions, "compile": Compile},
-)
+if __name__ == "__main__":
+    setup(
+        ext_modules=extensions() if "bdist_wheel" in sys.argv else [],
+        cmdclass={"build_ext": BuildExtensions, "compile": Compile},
+    )

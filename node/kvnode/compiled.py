@@ -1,8 +1,9 @@
 """Uses a checkout's compiled modules instead of their Python sources.
 
 A wheel has its compiled modules where Python looks for them.  In a checkout they would hide every later
-edit, so ``setup.py compile`` puts them into ``build/compiled``, with the hashes of their sources.  They are
-used only while all of these sources are unchanged.  Stamps (a source's time and size) make that check faster.
+edit, so ``setup.py compile`` puts them into ``build/compiled``, with the hashes of their sources and of all
+that they import.  They are used only while these files are unchanged.  Stamps (a file's time and size) make
+that check faster.
 """
 
 import hashlib

@@ -4,6 +4,7 @@ import ast
 import hashlib
 import json
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import kvnode
 import pytest
+from kvtest.documents import ROOT
 
 #: Stands for a compiled module. The import fails, which shows that Python tried to load it.
 NO_LIBRARY = b"no library"
@@ -37,7 +39,7 @@ def checkout(tmp_path: Path) -> Path:
 def import_in(checkout: Path, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-B", "-c", "import kvnode.base.counting; print(kvnode.base.counting.__file__)"],
-        env={**os.environ, "PYTHONPATH": str(checkout / "node"), **environment},
+        env={**os.environ, "KVNODE_PURE": "", "PYTHONPATH": str(checkout / "node"), **environment},
         capture_output=True,
         text=True,
         timeout=60,
@@ -84,6 +86,31 @@ def test_a_source_with_only_a_new_time_still_matches(checkout: Path) -> None:
         json.dumps(json.loads(listing.read_text()) | {"stamps": {"kvnode.base.counting": [0, 0]}})
     )
     assert "counting.so" in import_in(checkout).stderr
+
+
+@pytest.mark.parametrize("change", ["nothing", "unrelated module", "indirect import", "flags", "mypy"])
+def test_a_compilation_is_stale_if_any_of_its_inputs_changes(
+    checkout: Path, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    base = checkout / "node/kvnode/base"
+    (base / "counting.py").write_text("from kvnode.base import LEVEL")
+    (base / "__init__.py").write_text("from .levels import LEVEL")
+    (base / "levels.py").write_text("LEVEL = 1")
+    monkeypatch.chdir(checkout)
+    monkeypatch.setenv("CC", "no-compiler")
+    listing = next(checkout.glob("build/compiled/*/sources.json"))
+    listed = json.loads(listing.read_text()) | runpy.run_path(str(ROOT / "setup.py"))["inputs"]()
+    if change == "mypy":
+        listed["settings"]["mypy"] += ".1"
+    elif change == "flags":
+        monkeypatch.setenv("MYPYC_OPT_LEVEL", "1")
+    elif change != "nothing":
+        (base / ("levels.py" if change == "indirect import" else "other.py")).write_text("LEVEL = 22")
+    listing.write_text(json.dumps(listed))
+
+    assert ("counting.so" in import_in(checkout).stderr) == (change != "indirect import")
+    said = subprocess.check_output([sys.executable, ROOT / "setup.py", "compile"], stderr=subprocess.STDOUT)
+    assert (b"Compiling the busiest" in said) == (change not in ("nothing", "unrelated module"))
 
 
 def test_kvnode_pure_disables_compiled_modules(checkout: Path) -> None:
