@@ -25,6 +25,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # tests run earlier releases
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
@@ -43,6 +44,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # tests run earlier releases
       - run: |
           git config --system --add safe.directory "$PWD"
           apt-get update -qq
