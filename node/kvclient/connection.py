@@ -4,7 +4,7 @@ A request is only sent over an established connection, so "could not connect" al
 A request that was not sent, or that the server refused before proposing it, goes to the next endpoint.
 A write that was sent but got no clear answer is not repeated, and its error says so
 (`KvClientError.is_maybe_applied`).  Reads may always be repeated.  If a member doesn't answer a read for a
-while, the next one is asked too, and the first answer is used.
+while, the next one is asked too, and the first answer is used.  Later calls start with that member.
 """
 
 import asyncio
@@ -457,6 +457,11 @@ class Connections:
                 raise _merged(failures)
             await asyncio.sleep(_FIRST_BACKOFF_S)
 
+    def prefer(self, endpoint: str) -> None:
+        """Start the next call with ``endpoint``, if it is one of the client's own."""
+        if endpoint in (endpoints := self.endpoints):
+            self._current = endpoints.index(endpoint)
+
     def avoid(self, endpoint: str) -> None:
         """Start the next call with another endpoint, because ``endpoint`` has failed."""
         if self._connections[self._current].endpoint.text == endpoint:
@@ -517,12 +522,14 @@ class Connections:
     ) -> Resp | None:
         """Try the endpoints one by one, without waiting long for slow ones; return the first answer."""
         waiting = list(order)
+        asked: dict[asyncio.Task[Resp], Connection] = {}
         running: set[asyncio.Task[Resp]] = set()
         try:
             while waiting or running:
                 if waiting:
-                    attempt = self._attempt(waiting.pop(0), method, request, deadline_s, True)
-                    running.add(asyncio.create_task(attempt))
+                    task = asyncio.create_task(self._attempt(waiting[0], method, request, deadline_s, True))
+                    asked[task] = waiting.pop(0)
+                    running.add(task)
                 done, running = await asyncio.wait(
                     running,
                     timeout=_HEDGE_AFTER_S if waiting else None,
@@ -532,6 +539,9 @@ class Connections:
                 ended = [(task.exception(), task) for task in done]
                 for error, task in ended:
                     if error is None:
+                        # An answer of the first endpoint must not undo what another call has chosen since.
+                        if asked[task] is not order[0]:
+                            self.prefer(asked[task].endpoint.text)
                         return task.result()
                 for error, _ in ended:
                     assert error is not None

@@ -115,6 +115,8 @@ async def test_reads_use_another_member_when_theirs_is_frozen(
     frozen.pause()
     found = await clients.get(space + "k", timeout_s=DEADLINE_S)
     assert found is not None
+    # A write is never sent twice, so it succeeds only if the client has left the frozen member.
+    assert (await clients.put(space + "k", "w", timeout_s=DEADLINE_S)).header.member_id != serving
 
 
 async def test_a_write_to_a_frozen_member_is_not_repeated(trio: ClusterProcesses, space: str) -> None:
