@@ -19,7 +19,7 @@ FILES = pytest.mark.parametrize(
         ("operator/requirements.txt", ("operator",)),
         ("tests/requirements.txt", ("operator", "dev")),
         ("tests/tools.txt", ("tools",)),
-        ("tests/distribution/tools.txt", ("release",)),
+        (".ci/release/tools.txt", ("release",)),
         ("docs/requirements.txt", ("docs",)),
     ],
 )

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from kvtest.distribution.__main__ import main
-from kvtest.distribution.release import own_architecture
-from kvtest.distribution.tools import find
 from kvtest.documents import ROOT
 from kvtest.operator.apiserver import ApiServer, binaries_present, running_api_server
+from release.__main__ import main
+from release.settings import own_architecture
+from release.tools import find
 
 
 @pytest.fixture(autouse=True)

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from kvtest.distribution.tools import run
 from kvtest.documents import ROOT
 from kvtest.ports import free_port
 from kvtest.processes import wait_until
+from release.tools import run
 
 BIN = Path(sys.executable).parent
 PATIENT = ("--dial-timeout=60s", "--command-timeout=60s")

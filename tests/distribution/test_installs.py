@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 import yaml
-from kvtest.distribution.release import own_architecture
-from kvtest.distribution.tools import run, sha256
-from kvtest.distribution.wheels import NO_COMPILER
 from kvtest.documents import ROOT
 from kvtest.operator.apiserver import BINARIES, ApiServer
 from kvtest.ports import free_ports
 from kvtest.processes import wait_until
+from release.settings import own_architecture
+from release.tools import run, sha256
+from release.wheels import NO_COMPILER
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(3600)]
 

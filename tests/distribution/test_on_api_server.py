@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import yaml
 from kvnode import __version__
-from kvtest.distribution.charts import NAMESPACE, build_charts
-from kvtest.distribution.release import Release
-from kvtest.distribution.tools import run
 from kvtest.documents import ROOT
 from kvtest.operator.apiserver import BINARIES, ApiServer
 from kvtest.processes import wait_until
+from release.charts import NAMESPACE, build_charts
+from release.settings import Release
+from release.tools import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 

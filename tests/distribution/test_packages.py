@@ -5,8 +5,8 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from kvtest.distribution.tools import run
-from kvtest.distribution.wheels import NO_COMPILER, copy_sources
+from release.tools import run
+from release.wheels import NO_COMPILER, copy_sources
 
 PACKAGES = ("node/kvnode", "node/kvclient", "node/kvtools", "operator/kvoperator")
 

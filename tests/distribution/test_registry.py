@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 import yaml
 from kvnode import __version__
-from kvtest.distribution.__main__ import main
-from kvtest.distribution.charts import chart_names
-from kvtest.distribution.registry import push_chart
-from kvtest.distribution.release import IMAGES, Release
-from kvtest.distribution.tools import run
 from kvtest.ports import free_port
 from kvtest.processes import wait_until
+from release.__main__ import main
+from release.charts import chart_names
+from release.registry import push_chart
+from release.settings import IMAGES, Release
+from release.tools import run
 
 
 @pytest.fixture

@@ -3,9 +3,9 @@
 import re
 from collections.abc import Callable
 
-from kvtest.distribution.__main__ import PARTS
-from kvtest.distribution.tools import run
 from kvtest.documents import ROOT
+from release.__main__ import PARTS
+from release.tools import run
 
 WORKFLOWS = ROOT / ".github/workflows"
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import pytest
 import yaml
 from kvnode import __version__
-from kvtest.distribution.charts import install_yaml
 from kvtest.documents import ROOT
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.release import CHART, Release
+from release.charts import install_yaml
 
 pytestmark = pytest.mark.nightly
 

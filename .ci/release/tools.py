@@ -8,12 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from kvtest.documents import ROOT
-
+ROOT = Path(__file__).resolve().parents[2]
 #: Beside the lab's programs, so that all checkouts share them.
 CONDA = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "release"
-PROGRAMS = ROOT / "tests/distribution/programs.yml"
-LOCKED = ROOT / "tests/distribution/tools.txt"
+PROGRAMS = ROOT / ".ci/release/programs.yml"
+LOCKED = ROOT / ".ci/release/tools.txt"
 
 
 class ReleaseError(Exception):

@@ -3,9 +3,8 @@
 import os
 import shlex
 
-from kvtest.distribution.release import IMAGES, Release
-from kvtest.distribution.tools import ReleaseError, run
-from kvtest.documents import ROOT
+from release.settings import IMAGES, Release
+from release.tools import ROOT, ReleaseError, run
 
 _PRINT_FORM = "from kvnode.compiled import is_compiled; print(is_compiled())"
 

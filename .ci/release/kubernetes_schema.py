@@ -1,6 +1,6 @@
 """Writes the schema with which the console decodes Kubernetes objects.  It needs Go.
 
-    .venv/bin/python tests/tools/kubernetes_schema.py v0.37.0
+    .venv/bin/python .ci/release/kubernetes_schema.py v0.37.0
 
 Numbers and types come from the .proto files of k8s.io/api and k8s.io/apimachinery.  JSON names, and which
 empty fields JSON omits, come from the Go types beside them.  The result is checked with the module's own

@@ -6,10 +6,10 @@ import tarfile
 import tomllib
 
 import yaml
-from kvtest.distribution.release import ARCHITECTURES, Release, own_architecture
-from kvtest.distribution.tools import LOCKED, ReleaseError, emptied, python_tools, run, sha256
-from kvtest.distribution.wheels import portable_packages
-from kvtest.documents import ROOT
+
+from release.settings import ARCHITECTURES, Release, own_architecture
+from release.tools import LOCKED, ROOT, ReleaseError, emptied, python_tools, run, sha256
+from release.wheels import portable_packages
 
 _START = """\
 import os

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode import __version__
-from kvtest.distribution.tools import ReleaseError
+
+from release.tools import ReleaseError
 
 #: Image platforms, by the name that Linux gives the processor.
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}

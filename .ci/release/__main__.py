@@ -6,10 +6,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from kvtest.distribution import charts, images, plugin, records, registry, wheels
-from kvtest.distribution.release import ARCHITECTURES, PYTHONS, Release
-from kvtest.distribution.tools import ReleaseError, install_programs
-from kvtest.documents import ROOT
+from release import charts, images, plugin, records, registry, wheels
+from release.settings import ARCHITECTURES, PYTHONS, Release
+from release.tools import ROOT, ReleaseError, install_programs
 
 #: In this order, because the last two describe what the others have built.
 PARTS = {
@@ -54,7 +53,7 @@ def build(release: Release, parts: list[str]) -> None:
 
 
 def main(arguments: list[str] | None = None, dist: Path = ROOT / "dist") -> None:
-    parser = argparse.ArgumentParser(prog="python -m kvtest.distribution")
+    parser = argparse.ArgumentParser(prog="python -m release")
     parser.add_argument("command", choices=("build", "publish", "programs"))
     command = parser.parse_args(arguments).command
 

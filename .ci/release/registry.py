@@ -3,10 +3,10 @@
 import uuid
 from collections.abc import Iterator
 
-from kvtest.distribution.charts import chart_names
-from kvtest.distribution.records import verify_checksums
-from kvtest.distribution.release import IMAGES, Release
-from kvtest.distribution.tools import ReleaseError, emptied, program, run
+from release.charts import chart_names
+from release.records import verify_checksums
+from release.settings import IMAGES, Release
+from release.tools import ReleaseError, emptied, program, run
 
 
 def publish(release: Release) -> Iterator[str]:

@@ -3,9 +3,8 @@
 import shutil
 from pathlib import Path
 
-from kvtest.distribution.release import Release
-from kvtest.distribution.tools import ReleaseError, emptied, program, run, sha256
-from kvtest.documents import ROOT
+from release.settings import Release
+from release.tools import ROOT, ReleaseError, emptied, program, run, sha256
 
 CHECKSUMS = "SHA256SUMS"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from kvtest.distribution.release import IMAGES, Release
-from kvtest.distribution.tools import ReleaseError, emptied, program, run
-from kvtest.documents import ROOT
+
+from release.settings import IMAGES, Release
+from release.tools import ROOT, ReleaseError, emptied, program, run
 
 NAMESPACE = "kvcluster-system"
 _OWN_REPOSITORY = re.compile(rf"^( +repository: )({'|'.join(IMAGES.values())})\b", re.M)

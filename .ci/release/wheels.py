@@ -5,9 +5,8 @@ import os
 import shutil
 from pathlib import Path
 
-from kvtest.distribution.release import Release
-from kvtest.distribution.tools import emptied, python_tools, run
-from kvtest.documents import ROOT
+from release.settings import Release
+from release.tools import ROOT, emptied, python_tools, run
 
 #: setup.py compiles nothing if it can't find the compiler.
 NO_COMPILER = {"CC": "no-compiler"}

@@ -1,6 +1,6 @@
 """Fetches the console's JavaScript libraries again, and checks them by checksum.  It needs npm.
 
-    .venv/bin/python tests/tools/console_libraries.py
+    .venv/bin/python .ci/release/console_libraries.py
 
 `libraries.json` in the console's folder `static/vendor` lists them.  To upgrade one, change its version
 there, and its checksum to what `npm view NAME@VERSION dist.integrity` prints.
