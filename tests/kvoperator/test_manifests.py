@@ -233,8 +233,20 @@ def test_the_image_comes_from_the_spec_or_the_default(
         pytest.param({"a": 1}, {"a": 1, "b": 2}, None, id="more-is-fine"),
         pytest.param({"a": 1}, {"a": 2}, "a", id="other-value"),
         pytest.param({"a": {"b": 1}}, {"a": {}}, "a.b", id="missing-inside"),
-        pytest.param({"m": "1Gi"}, {"m": "1024Mi"}, None, id="same-quantity"),
-        pytest.param({"m": "1"}, {"m": "1000m"}, None, id="same-quantity-in-milli"),
+        pytest.param(
+            {"resources": {"limits": {"memory": "1024Mi"}, "requests": {"cpu": "1000m"}}},
+            {"resources": {"limits": {"memory": "1Gi"}, "requests": {"cpu": "1"}}},
+            None,
+            id="same-quantities",
+        ),
+        pytest.param(
+            [{"emptyDir": {"sizeLimit": "1024Mi"}}],
+            [{"emptyDir": {"sizeLimit": "1Gi"}}],
+            None,
+            id="same-size",
+        ),
+        pytest.param({"version": "1.10"}, {"version": "1.1"}, "version", id="version-is-no-quantity"),
+        pytest.param({"hash": "91e5451788171958"}, {"hash": "1"}, "hash", id="hash-is-no-quantity"),
         pytest.param({"l": [1, 2]}, {"l": [1]}, "l", id="shorter-list"),
         pytest.param(
             {"l": [{"name": "x", "v": 1}]},

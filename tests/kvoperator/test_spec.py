@@ -110,7 +110,7 @@ def test_quantities_are_numbers(text: str | int, expected: float) -> None:
     assert float(parse_quantity(text)) == expected
 
 
-@pytest.mark.parametrize("text", ["", "Gi", "1GiB", "one", "1 Gi", "--1"])
+@pytest.mark.parametrize("text", ["", "Gi", "1GiB", "one", "1 Gi", "--1", "91e5451788171958", "1e999999"])
 def test_an_invalid_quantity_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a quantity"):
         parse_quantity(text)

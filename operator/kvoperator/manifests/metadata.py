@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -17,6 +18,11 @@ _ANNOTATION_STAMP: Final = f"{GROUP}/applied-hash"
 
 _WHOLE: Final = frozenset({"selector", "podSelector"})
 """In these fields, an additional label changes the meaning, so they are compared as a whole."""
+
+_QUANTITY_PATH: Final = re.compile(
+    r"\bresources\.(limits|requests)\.|\.(emptyDir\.sizeLimit|resourceFieldRef\.divisor)$"
+)
+"""The API server rewrites these fields as quantities. Anywhere else, "1.10" is not "1.1"."""
 
 
 def owner_reference(kind: str, name: str, uid: str) -> Manifest:
@@ -72,7 +78,7 @@ def drift(wanted: object, live: object, path: str = "") -> str | None:
         return None
     if isinstance(wanted, list | tuple):
         return _list_drift(list(wanted), live, path)
-    return None if same_quantity(wanted, live) else path
+    return None if _QUANTITY_PATH.search(path) and same_quantity(wanted, live) else path
 
 
 def _list_drift(wanted: list[Any], live: object, path: str) -> str | None:
