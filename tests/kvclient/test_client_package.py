@@ -15,7 +15,7 @@ CLIENT = tomllib.loads((ROOT / "node/pyproject.toml").read_text())
 PRINT_IMPORTS = """
 import sys, grpc
 before = set(sys.modules)
-import kvclient.aio
+import kvclient.aio, kvclient.offline
 from kvclient import *
 print(*{sys.modules[name].__package__ or name for name in set(sys.modules) - before})
 """
