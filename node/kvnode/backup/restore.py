@@ -19,7 +19,7 @@ from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
 from kvnode.backup.replay import Replay
 from kvnode.config.urls import normalized
-from kvnode.etcd_files.opening import open_snapshot
+from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
 from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
 from kvnode.raft.types import MemberId
@@ -63,7 +63,7 @@ class RestoreResult:
 
 
 def restore(
-    snapshot: str | Path | SnapshotSource,
+    snapshot: str | Path | SnapshotSource | EtcdSnapshot,
     data_dir: str | Path,
     *,
     engines: EngineFactory,
@@ -110,8 +110,8 @@ def restore(
     scratch = next(path for path in (target, *target.absolute().parents) if path.is_dir())
     with ExitStack() as stack:
         opened = (
-            snapshot  # it can be read only once
-            if isinstance(snapshot, Replay)
+            snapshot  # it is open already
+            if isinstance(snapshot, Replay | EtcdSnapshot)
             else stack.enter_context(open_snapshot(snapshot, scratch=scratch, checks_hash=checks_hash))
         )
         sha256 = opened.sha256()

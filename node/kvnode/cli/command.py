@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from kvnode.cli.assemble import assemble
-from kvnode.cli.etcd_data import moving_advice
+from kvnode.cli.etcd_data import import_etcd_data
 from kvnode.cli.flags import FlagError, help_text, read_command_line
 from kvnode.cli.former_reading import keep_former_reading
 from kvnode.cli.start_log import log_start
@@ -62,14 +62,16 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run_member(config: NodeConfig, environment: Mapping[str, str], *, interactive: bool) -> int:
-    # First, because the next steps create files in the data directory, and need etcd's ports.
-    if advice := moving_advice(config):
-        return _fail(advice, ExitCode.FOREIGN, environment, is_logged=True)
-
     # Only the owner may read the stored data.  LevelDB would let everybody read its files.
     os.umask(0o077)
     if config.rpc is RpcTransport.GRPCIO:
         _configure_grpcio(config)
+
+    # Before the next steps, which create files in the data directory, and need etcd's ports.
+    try:
+        import_etcd_data(config)
+    except Exception as error:
+        return _fail_with(error, environment)
 
     raise_descriptor_limit()
 

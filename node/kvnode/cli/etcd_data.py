@@ -1,21 +1,30 @@
-"""Tells a user who starts a member on etcd's data directory how to move the data."""
+"""Starts a member on etcd's data directory, or tells the user how to move the data."""
 
 import shlex
 from glob import glob
-from os.path import exists, isdir
+from os.path import isdir
 
 from kvnode.config.node import NodeConfig
+from kvnode.server.errors import ExitCode, StartError
 
-__all__ = ["moving_advice"]
+__all__ = ["import_etcd_data"]
 
 
-def moving_advice(config: NodeConfig) -> str | None:
-    """Return the commands for this member's flags, or None if the data directory isn't etcd's."""
+def import_etcd_data(config: NodeConfig) -> None:
+    """Import etcd's files, if the data directory has any and etcd has never run on them."""
+    if not (isdir(config.data_dir / "member/snap") or glob("member/wal/*.wal", root_dir=config.data_dir)):
+        return
+    from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored  # slow, and rarely needed
+
+    try:
+        import_restored(config.data_dir, config.wal_dir)
+    except UsedByEtcdError as error:
+        raise StartError(_moving_advice(config), exit_code=ExitCode.FOREIGN) from error
+
+
+def _moving_advice(config: NodeConfig) -> str:
+    """Return the commands for this member's flags."""
     old = config.data_dir
-    if exists(old / "identity.json") or not (
-        isdir(old / "member/snap") or glob("member/wal/*.wal", root_dir=old)
-    ):
-        return None
     folders = {"data-dir": old, "wal-dir": config.wal_dir}
     new = [f"--{flag}={folder.absolute()}-kvcluster" for flag, folder in folders.items() if folder]
     own_urls = [str(url) for url in config.initial_advertise_peer_urls]

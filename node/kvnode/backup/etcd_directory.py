@@ -1,0 +1,116 @@
+"""Makes a member's data from what ``etcdutl snapshot restore`` has put into its data directory.
+
+The data are built in a folder of their own.  Then a note is written beside etcd's files, and the data are
+moved up.  After a crash, the note tells whether to begin again or to finish the move.  It lies in etcd's
+folder, so that a later restore, which replaces that folder, is noticed too.
+"""
+
+import fcntl
+import hashlib
+import logging
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+from kvnode.backup.restore import restore
+from kvnode.etcd_files.first_log import FirstLog, read_first_log
+from kvnode.etcd_files.importing import EtcdSnapshot
+from kvnode.storage.data_dir import DataDirectory, DataDirectoryForeignError, read_identity
+from kvnode.storage.directories import sync_directory, write_file
+from kvnode.storage.engines import DiskEngines
+
+__all__ = ["UsedByEtcdError", "import_restored"]
+
+log = logging.getLogger(__name__)
+
+_NOTE: Final = "member/imported-by-kvnode"
+_NOTE_TEXT: Final = b"kvnode has imported these files. They lack all later writes, and may be deleted.\n"
+_STAGE: Final = "importing"
+
+
+class UsedByEtcdError(Exception):
+    """etcd has run on the directory, so its database may lack writes."""
+
+
+class _RestoredDatabase(EtcdSnapshot):
+    def sha256(self) -> str:
+        """Hash the records: the new IDs follow from this, and the pages differ from member to member."""
+        digest = hashlib.sha256()
+        for key, value in self.records():
+            digest.update(b"%d %d %b%b" % (len(key), len(value), key, value))
+        return digest.hexdigest()
+
+    def applied_index(self) -> int:
+        return int.from_bytes(self._get(b"meta", b"consistent_index"), "big")
+
+
+def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
+    """Import etcd's files in ``data_dir``, unless the member has its data already.
+
+    Raises:
+        UsedByEtcdError: Nothing was changed.
+        DataDirectoryForeignError: Only a person can know which data are wanted.
+        StorageError: etcd's database is damaged, or the directory can't be written.
+    """
+    first_log = read_first_log(wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal")
+    note, stage = data_dir / _NOTE, data_dir / _STAGE
+    if read_identity(data_dir):
+        if first_log and not note.exists():
+            raise _two_stores(data_dir, "a new restore of etcd")
+        if note.exists() and not first_log:
+            raise _two_stores(data_dir, "files of etcd that have changed since their import")
+        return
+    if first_log is None:
+        raise UsedByEtcdError
+    with DataDirectory(data_dir, DiskEngines()):
+        if not note.exists():
+            if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
+                raise _two_stores(data_dir, "a new restore of etcd")
+            _build(stage, data_dir / "member/snap/db", first_log)
+            write_file(note, _NOTE_TEXT)
+        if not read_identity(stage):
+            raise DataDirectoryForeignError(
+                str(data_dir),
+                "the member's data are gone, and etcd's files lack all writes since their import;"
+                " replace the member, or restore all members again",
+            )
+        _move_up(stage)
+
+
+def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
+    with database.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise UsedByEtcdError from error
+        snapshot = _RestoredDatabase(str(database), file.fileno(), os.fstat(file.fileno()).st_size)
+        if snapshot.applied_index() != len(first_log.peer_urls):  # etcd ran with its log elsewhere
+            raise UsedByEtcdError
+        log.warning("importing revision %d from %s, which stays as it is", snapshot.header.revision, database)
+        shutil.rmtree(stage, ignore_errors=True)
+        restore(
+            snapshot,
+            stage,
+            engines=DiskEngines(),
+            name=first_log.own_name,
+            initial_cluster=first_log.peer_urls,
+            initial_cluster_token=f"{first_log.cluster_id:x}",
+        )
+
+
+def _move_up(stage: Path) -> None:
+    (stage / "lock").unlink(missing_ok=True)
+    # The identity goes last, because it says that a directory is complete.
+    for path in sorted(stage.iterdir(), key=lambda path: path.name == "identity.json"):
+        path.rename(stage.parent / path.name)
+        sync_directory(stage.parent)
+    stage.rmdir()
+
+
+def _two_stores(data_dir: Path, other: str) -> DataDirectoryForeignError:
+    return DataDirectoryForeignError(
+        str(data_dir),
+        f"holds both a member's data and {other}. To go on with the member's data, move"
+        f" {data_dir / 'member'} away. To use etcd's, restore its snapshot into an empty directory",
+    )

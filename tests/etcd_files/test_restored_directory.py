@@ -1,0 +1,119 @@
+"""Members start on what `etcdutl snapshot restore` has made, as etcd's runbooks expect."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from kvclient.sync import Client
+from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
+from kvnode.storage.data_dir import DataDirectoryForeignError, read_identity
+from kvtest.etcd_versions import Etcd, etcdctl
+from kvtest.processes import ClusterProcesses, MemberProcess
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def snapshots(tmp_path_factory):
+    """A folder with the snapshots "old" and "new", in which the key has that value."""
+    folder = tmp_path_factory.mktemp("etcd")
+    with ClusterProcesses(folder, command=Etcd().member("any", folder).command) as (etcd,):
+        for value in ("old", "new"):
+            etcdctl(etcd, "put", "key", value)
+            etcdctl(etcd, "snapshot", "save", folder / value)
+    return folder
+
+
+@pytest.fixture
+def restored(snapshots, tmp_path):
+    member = MemberProcess("m", tmp_path)
+    Etcd().restore(snapshots / "new", member)
+    return member
+
+
+def read(member):
+    with Client(member.client_url, timeout_s=60) as client:
+        record = client.get("key")
+        return record.text, record.mod_revision
+
+
+def run_etcd_on(member, start):
+    etcd = Etcd().member(member.name, member.data_dir.parent)
+    etcdctl(start(etcd), "put", "key", "by etcd")
+    etcd.kill()
+
+
+def test_three_members_form_one_cluster_and_keep_etcds_files(snapshots, tmp_path):
+    cluster = ClusterProcesses(tmp_path, 3)
+    for member in cluster:
+        Etcd().restore(snapshots / "new", member)
+    database = cluster[0].data_dir / "member/snap/db"
+    before = database.read_bytes()
+    with cluster:
+        assert [read(member) for member in cluster] == [("new", 3)] * 3
+        etcdctl(cluster[0], "put", "key", "later")
+        cluster.stop()
+        cluster.start()
+        assert read(cluster[1]) == ("later", 4)
+    assert database.read_bytes() == before
+
+
+def test_a_restore_may_have_another_name_a_wal_dir_and_a_raised_revision(snapshots, start, tmp_path):
+    default, member = MemberProcess("default", tmp_path), MemberProcess("m", tmp_path)
+    flags = (f"--wal-dir={tmp_path}/wal", "--bump-revision=100", "--mark-compacted")
+    Etcd().restore(snapshots / "new", default, *flags)
+    member.flags |= {"data-dir": str(default.data_dir), "wal-dir": f"{tmp_path}/wal"}
+    start(member).restart()
+    assert (read(member), member.status().header.revision) == (("new", 3), 103)
+
+
+def test_different_snapshots_give_different_clusters(snapshots, tmp_path):
+    cluster = ClusterProcesses(tmp_path, 2)
+    for member, name in zip(cluster, ("old", "new"), strict=True):
+        Etcd().restore(snapshots / name, member)
+        import_restored(member.data_dir, None)
+    assert len({read_identity(member.data_dir).cluster_id for member in cluster}) == 2
+
+
+def test_a_directory_on_which_etcd_has_run_is_left_alone(restored, start):
+    run_etcd_on(restored, start)
+    with pytest.raises(UsedByEtcdError):
+        import_restored(restored.data_dir, None)
+    assert [path.name for path in restored.data_dir.iterdir()] == ["member"]
+
+
+def test_writes_of_etcd_after_the_import_stop_the_member(restored, start):
+    import_restored(restored.data_dir, None)
+    run_etcd_on(restored, start)
+    restored.start()
+    assert restored.wait_exit() == 11
+    assert "have changed since their import" in restored.log_text
+
+
+def test_a_second_restore_that_replaces_only_etcds_folder_is_noticed(restored, snapshots, tmp_path):
+    import_restored(restored.data_dir, None)
+    again = MemberProcess("again", tmp_path)
+    Etcd().restore(snapshots / "old", again)
+    shutil.rmtree(restored.data_dir / "member")
+    shutil.move(again.data_dir / "member", restored.data_dir)
+    with pytest.raises(DataDirectoryForeignError, match="a new restore of etcd"):
+        import_restored(restored.data_dir, None)
+
+
+def test_a_member_that_lost_its_data_does_not_go_back_to_etcds(restored):
+    import_restored(restored.data_dir, None)
+    (restored.data_dir / "identity.json").unlink()
+    for name in ("log", "state-1"):
+        shutil.rmtree(restored.data_dir / name)
+    with pytest.raises(DataDirectoryForeignError, match="data are gone"):
+        import_restored(restored.data_dir, None)
+
+
+@pytest.mark.parametrize("blocked", ["member/imported-by-kvnode.tmp", "founded"])
+def test_an_interrupted_import_is_finished_at_the_next_start(restored, start, blocked):
+    obstacle = Path(restored.data_dir, blocked)
+    obstacle.mkdir()
+    with pytest.raises(IsADirectoryError):
+        import_restored(restored.data_dir, None)
+    obstacle.rmdir()
+    assert read(start(restored)) == ("new", 3)
