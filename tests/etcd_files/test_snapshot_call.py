@@ -14,7 +14,7 @@ from kvnode.pb.rpc_pb2 import SnapshotResponse
 from kvtest.commands import call_kvctl
 from kvtest.etcd_versions import Etcd, etcdctl, restore_flags
 from kvtest.processes import MemberProcess
-from kvtest.released.checkouts import RELEASES, released_kvnode, unpack
+from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode, unpack
 from kvtools.offline import hash_of, snapshot_file_status
 
 pytestmark = pytest.mark.slow
@@ -138,7 +138,7 @@ for line in (
 def test_a_released_member_cannot_send_etcds_format(
     start: Callable[..., MemberProcess], tmp_path: Path
 ) -> None:
-    old = start(MemberProcess("old", tmp_path, command=released_kvnode(RELEASES[-1], tmp_path)))
+    old = start(MemberProcess("old", tmp_path, command=released_kvnode(RELEASES_0_1[-1], tmp_path)))
     save = ("snapshot", "save", str(tmp_path / "file"))
     assert "kvctl snapshot convert" in call_kvctl([old.client_url], *save, "--format=etcd").error_text
     assert not (tmp_path / "file").exists()

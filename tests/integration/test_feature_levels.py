@@ -10,7 +10,7 @@ from kvclient import KvClientError
 from kvclient.aio import Client
 from kvoperator.clients.member import MemberClient
 from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
-from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.released.checkouts import RELEASES_0_1, released_kvnode
 
 NEW = (
     sys.executable,
@@ -52,7 +52,7 @@ def run_as(member: MemberProcess, command: tuple[str, ...]) -> None:
     member.restart(is_clean=True)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", RELEASES_0_1)
 def test_a_new_command_is_refused_until_all_members_are_upgraded(
     cluster: Callable[..., ClusterProcesses], tmp_path: Path, release: str
 ) -> None:
@@ -68,7 +68,7 @@ def test_a_new_command_is_refused_until_all_members_are_upgraded(
 
     run_as(third, NEW)
     assert [level_of(member) for member in trio] == [0, 0, 0]
-    if release == RELEASES[-1]:  # the first release can't read the second one's data either
+    if release == RELEASES_0_1[-1]:  # the first release can't read the second one's data either
         run_as(third, old)
         run_as(third, NEW)
     wait_for_answer(first, "done")
@@ -109,7 +109,7 @@ async def test_an_old_member_that_joins_later_gets_no_entries(
     leader = members[0]
     assert await compact(leader) == "done"
     late = members.new_member()
-    late.command = released_kvnode(RELEASES[-1], tmp_path)
+    late.command = released_kvnode(RELEASES_0_1[-1], tmp_path)
     async with Client(leader.client_url, timeout_s=30.0) as client:
         await client.cluster.add_member([late.peer_url], is_learner=True)
     late.start()

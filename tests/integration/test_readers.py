@@ -17,7 +17,7 @@ from kvnode.pb.health_pb2 import HealthCheckResponse
 from kvnode.server.errors import ExitCode
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberProcess, wait_until
-from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.released.checkouts import RELEASES_0_1, released_kvnode
 
 TIMEOUT_S = 30.0
 
@@ -207,7 +207,7 @@ async def test_a_reader_needs_all_members_upgraded(
 ) -> None:
     members = cluster(2, is_started=False)
     new, old = members
-    old.command = released_kvnode(RELEASES[-1], tmp_path)
+    old.command = released_kvnode(RELEASES_0_1[-1], tmp_path)
     members.start()
     async with Client(old.client_url, timeout_s=TIMEOUT_S) as client:
         with pytest.raises(KvClientError, match="this server has no readers"):

@@ -12,7 +12,7 @@ from kvnode.storage.engines import DiskEngines
 from kvnode.storage.inspection import inspect
 from kvnode.storage.seal import read_seal
 from kvtest.processes import MemberProcess
-from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode
 from kvtest.released.data import NAME, connect, contents, extract
 from kvtools.offline import restore_snapshot
 
@@ -67,7 +67,7 @@ def test_a_snapshot_is_restored(member: MemberProcess, tmp_path: Path, release: 
     assert contents(member) == expected
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", RELEASES_0_1)
 def test_a_released_log_is_refused_beside_restored_data(
     member: MemberProcess, tmp_path: Path, release: str
 ) -> None:
@@ -79,12 +79,13 @@ def test_a_released_log_is_refused_beside_restored_data(
         directory.open()
 
 
-def test_a_directory_goes_back_to_the_last_release_and_forward_again(
-    member: MemberProcess, tmp_path: Path
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_a_directory_goes_back_to_its_release_and_forward_again(
+    member: MemberProcess, tmp_path: Path, release: str
 ) -> None:
-    extract(RELEASES[-1], tmp_path)
+    extract(release, tmp_path)
     move_log(member)
-    new, old = member.command, released_kvnode(RELEASES[-1], tmp_path)
+    new, old = member.command, released_kvnode(release, tmp_path)
     expected = None
     for command in (new, old, new):
         member.command = command

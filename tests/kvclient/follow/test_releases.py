@@ -13,7 +13,7 @@ from kvclient.follow.errors import FollowError
 from kvnode.pb.follow_pb2 import FollowState
 from kvtest.following import contents, following
 from kvtest.processes import ClusterProcesses
-from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.released.checkouts import RELEASES_0_1, released_kvnode
 
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
@@ -21,7 +21,7 @@ Connect = Callable[..., Client]
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("release", [None, pytest.param(RELEASES[-1], marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("release", [None, pytest.param(RELEASES_0_1[-1], marks=pytest.mark.nightly)])
 async def test_a_cluster_that_is_restored_from_a_standby_takes_writes(
     start: Start, connect: Connect, tmp_path: Path, release: str | None
 ) -> None:
@@ -47,7 +47,7 @@ async def test_a_cluster_that_is_restored_from_a_standby_takes_writes(
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", RELEASES_0_1)
 async def test_a_released_cluster_can_be_a_source_but_cannot_follow(
     start: Start, connect: Connect, tmp_path: Path, release: str
 ) -> None:
@@ -60,7 +60,7 @@ async def test_a_released_cluster_can_be_a_source_but_cannot_follow(
         async with following(connect(old), connect(new)):
             await target.put("passed on", "1")
             assert await contents(target) == await contents(source)
-            if release == RELEASES[0]:  # a client's alarm doesn't stop it
+            if release == RELEASES_0_1[0]:  # a client's alarm doesn't stop it
                 with pytest.raises(FollowError, match="the source still takes writes"):
                     await control.switch(target)
                 return

@@ -2,15 +2,18 @@
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 from kvtest.documents import ROOT
 
-__all__ = ["RELEASES", "released_kvnode", "unpack"]
+__all__ = ["RELEASES", "RELEASES_0_1", "released_kvnode", "unpack"]
 
-#: The oldest first. Both call themselves 0.1.0.
-RELEASES = ("d518baa", "a700486")
+#: Both call themselves 0.1.0. They have no feature levels, no readers and no following.
+RELEASES_0_1 = ("d518baa", "a700486")
+#: The oldest first.
+RELEASES = (*RELEASES_0_1, "2184b70")
 
 
 def unpack(release: str, directory: Path) -> Path:
@@ -21,6 +24,9 @@ def unpack(release: str, directory: Path) -> Path:
     target = directory / release
     target.mkdir()
     subprocess.run(["tar", "-x", "-C", target], input=archive.stdout, check=True)
+    if not find_spec("plyvel"):
+        # From Python 3.12 on we install it under another name, which the first release doesn't know.
+        (target / "node/plyvel.py").write_text("from plyvel_next import *\n")
     return target
 
 
