@@ -1,10 +1,11 @@
 """The asynchronous `Client`: keys, transactions and watches.  Other calls are on its attributes."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Self, TypeAlias, TypeVar
 
 from google.protobuf.message import Message
+from grpc import aio
 from kvnode.pb import kv_pb2, rpc_pb2
 
 from kvclient import methods
@@ -15,13 +16,14 @@ from kvclient.connection import ConnectionOptions, Connections
 from kvclient.endpoints import DEFAULT_ENDPOINT, parse_endpoints
 from kvclient.environment import FollowedSecret, client_from_env
 from kvclient.errors import KvClientError
+from kvclient.history import HistoryCalls, When
 from kvclient.keys import KeyRange, Keys, as_bytes, as_value, key_range
 from kvclient.lease import LeaseCalls
 from kvclient.maintenance import MaintenanceCalls
 from kvclient.methods import Method
 from kvclient.records import Record
 from kvclient.tls import TlsConfig
-from kvclient.tokens import Credentials
+from kvclient.tokens import Credentials, Tokens
 from kvclient.txn import compare_create, compare_mod, compare_value, op_put
 from kvclient.watch import Watcher
 
@@ -83,6 +85,7 @@ class Client:
         self.lease = LeaseCalls(self._connections)
         self.auth = AuthCalls(self._connections)
         self.cluster = ClusterCalls(self._connections)
+        self.history = HistoryCalls(self._connections)
         self.maintenance = MaintenanceCalls(self._connections)
 
     @classmethod
@@ -103,6 +106,25 @@ class Client:
     @property
     def endpoints(self) -> list[str]:
         return self._connections.endpoints
+
+    @property
+    def tokens(self) -> Tokens:
+        """The login that all calls share.  Calls on a channel from `open_channel` must send its token."""
+        return self._connections.tokens
+
+    def prefer_endpoint(self, endpoint: str) -> None:
+        """Send the next calls to ``endpoint``, one of `endpoints`, until it fails."""
+        self._connections.prefer(endpoint)
+
+    def avoid_endpoint(self, endpoint: str) -> None:
+        """Move on to the next endpoint if calls now go to ``endpoint``."""
+        self._connections.avoid(endpoint)
+
+    @asynccontextmanager
+    async def open_channel(self, endpoint: str | None = None) -> AsyncIterator[tuple[aio.Channel, str]]:
+        """Give a gRPC channel for streams, and its endpoint: the given one, or the first that connects."""
+        async with AsyncExitStack() as stack:
+            yield await self._connections.channel(stack, endpoint)
 
     async def close(self) -> None:
         """Close all connections and cancel running calls."""
@@ -125,12 +147,13 @@ class Client:
         key: str | bytes,
         *,
         revision: int = 0,
+        at: When | None = None,
         is_serializable: bool = False,
         timeout_s: float | None = None,
     ) -> kv_pb2.KeyValue | None:
-        """Return the key's record at ``revision`` (0 = now), or None if the key doesn't exist."""
+        """Return the key's record now, at ``revision`` or ``at`` a time; None if the key doesn't exist."""
         response = await self.range(
-            as_bytes(key), revision=revision, is_serializable=is_serializable, timeout_s=timeout_s
+            as_bytes(key), revision=revision, at=at, is_serializable=is_serializable, timeout_s=timeout_s
         )
         return response.kvs[0] if response.kvs else None
 
@@ -140,6 +163,7 @@ class Client:
         *,
         limit: int = 0,
         revision: int = 0,
+        at: When | None = None,
         sort_order: SortOrder = rpc_pb2.RangeRequest.NONE,
         sort_target: SortTarget = rpc_pb2.RangeRequest.KEY,
         is_serializable: bool = False,
@@ -154,8 +178,13 @@ class Client:
         """Return the records of ``keys``.  The options are those of RangeRequest; 0 turns a number off.
 
         ``is_serializable`` reads the member's local state, which is faster but may be stale.
+        ``at`` reads the state at a time; see `HistoryCalls.revision_at`.
         """
         wanted = key_range(keys)
+        if at is not None:
+            if revision:
+                raise ValueError("give either revision or at, not both")
+            revision = await self.history.revision_at(at, timeout_s=timeout_s)
         request = rpc_pb2.RangeRequest(
             key=wanted.key,
             range_end=wanted.range_end,
@@ -305,13 +334,16 @@ class Client:
         keys: Keys,
         *,
         start_revision: int = 0,
+        since: When | None = None,
         prev_kv: bool = False,
         progress_notify: bool = False,
         no_puts: bool = False,
         no_deletes: bool = False,
         require_leader: bool = True,
     ) -> Watcher:
-        """Watch changes of ``keys`` from ``start_revision`` on (0 = from now); see `Watcher`."""
+        """Watch ``keys`` from now on, from ``start_revision``, or ``since`` a time; see `Watcher`."""
+        if start_revision and since is not None:
+            raise ValueError("give either start_revision or since, not both")
         wanted = key_range(keys)
         filters: list[rpc_pb2.WatchCreateRequest.FilterType.ValueType] = []
         if no_puts:
@@ -326,7 +358,7 @@ class Client:
             progress_notify=progress_notify,
             filters=filters,
         )
-        return Watcher(self._connections, request, require_leader=require_leader)
+        return Watcher(self._connections, request, require_leader=require_leader, since=since)
 
     # -- private ---------------------------------------------------------------
 

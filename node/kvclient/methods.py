@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
-from kvnode.pb import readers_pb2, rpc_pb2
+from kvnode.pb import history_pb2, readers_pb2, rpc_pb2
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
@@ -26,6 +26,10 @@ def _method(
     service: str, name: str, request: type[Req], response: type[Resp], *, is_read: bool = False
 ) -> Method[Req, Resp]:
     return Method(f"/etcdserverpb.{service}/{name}", request.SerializeToString, response.FromString, is_read)
+
+
+def _history_method(name: str, request: type[Req], response: type[Resp]) -> Method[Req, Resp]:
+    return Method(f"/kvcluster.History/{name}", request.SerializeToString, response.FromString, is_read=True)
 
 
 RANGE = _method("KV", "Range", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse, is_read=True)
@@ -73,6 +77,12 @@ HASH_KV = _method("Maintenance", "HashKV", rpc_pb2.HashKVRequest, rpc_pb2.HashKV
 SNAPSHOT = _method("Maintenance", "Snapshot", rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse, is_read=True)
 MOVE_LEADER = _method("Maintenance", "MoveLeader", rpc_pb2.MoveLeaderRequest, rpc_pb2.MoveLeaderResponse)
 DOWNGRADE = _method("Maintenance", "Downgrade", rpc_pb2.DowngradeRequest, rpc_pb2.DowngradeResponse)
+
+HISTORY_STATUS = _history_method(
+    "Status", history_pb2.HistoryStatusRequest, history_pb2.HistoryStatusResponse
+)
+REVISION_AT = _history_method("RevisionAt", history_pb2.RevisionAtRequest, history_pb2.RevisionAtResponse)
+STAMPS = _history_method("Stamps", history_pb2.StampsRequest, history_pb2.StampsResponse)
 
 # Authenticating twice does no harm.
 AUTHENTICATE = _method(

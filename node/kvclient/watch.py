@@ -27,6 +27,7 @@ from kvclient.errors import (
     was_refused,
     without_frames,
 )
+from kvclient.history import HistoryCalls, When
 from kvclient.methods import WATCH
 from kvclient.tokens import token_metadata
 
@@ -89,10 +90,16 @@ class Watcher:
     """
 
     def __init__(
-        self, connections: Connections, request: rpc_pb2.WatchCreateRequest, *, require_leader: bool
+        self,
+        connections: Connections,
+        request: rpc_pb2.WatchCreateRequest,
+        *,
+        require_leader: bool,
+        since: When | None = None,
     ) -> None:
         self._connections = connections
         self._request = request
+        self._since = since
         # With this, a member that has lost its leader ends the stream instead of sending nothing.
         self._metadata = (("hasleader", "true"),) if require_leader else ()
         self.next_revision = request.start_revision
@@ -157,7 +164,7 @@ class Watcher:
         request = rpc_pb2.WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision
-        watcher = Watcher(self._connections, request, require_leader=bool(self._metadata))
+        watcher = Watcher(self._connections, request, require_leader=bool(self._metadata), since=self._since)
         watcher._is_closed = self._is_closed
         return watcher
 
@@ -207,6 +214,8 @@ class Watcher:
 
     async def _establish(self) -> None:
         """Open a stream on any endpoint, and wait until the server confirms the watch."""
+        if self._since is not None and not self.next_revision:
+            self.next_revision = await HistoryCalls(self._connections).first_revision_since(self._since)
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._connections.timeout_s
         backoff_s = _FIRST_BACKOFF_S

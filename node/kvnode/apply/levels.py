@@ -24,6 +24,7 @@ from kvnode.storage.keyspace import meta_key
 __all__ = [
     "COMMAND_LEVELS",
     "FEATURE_LEVEL",
+    "HISTORY_LEVEL",
     "LEVEL_KEY",
     "READER_LEVEL",
     "ClusterLevel",
@@ -34,7 +35,9 @@ __all__ = [
 
 #: The highest level that this program understands.  Version 0.1.0 has level 0.
 #: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers.
-FEATURE_LEVEL: Final = 1
+#: Level 2 adds the history's identity and times, and fences with owners.
+FEATURE_LEVEL: Final = 2
+HISTORY_LEVEL: Final = 2
 #: The level of each kind of command that needs more than level 0.
 COMMAND_LEVELS: Final[dict[int, int]] = {CommandKind.FOLLOW: 1}
 #: The level of a membership change that adds a reader.  Version 0.1.0 skips such a change as malformed.

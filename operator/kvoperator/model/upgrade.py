@@ -23,7 +23,7 @@ __all__ = [
 ANNOTATION_RETRY: Final = "kvcluster.dev/retry-upgrade"
 """Each new value starts one more attempt."""
 
-_FIRST_VERSIONS: Final = {0: (0, 0), 1: (0, 2)}
+_FIRST_VERSIONS: Final = {0: (0, 0), 1: (0, 2), 2: (0, 3)}
 """The first major and minor version that understands each feature level."""
 
 

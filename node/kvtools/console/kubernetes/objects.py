@@ -1,4 +1,4 @@
-"""Decodes an object with ``schema.json``, which ``tests/tools/kubernetes_schema.py`` writes.
+"""Decodes an object with ``schema.json``, which ``.ci/release/kubernetes_schema.py`` writes.
 
 The schema gives each field of a message as ``[JSON name, type, flags]``.  A field without a name is inlined.
 The flags are ``l`` for a list, ``m`` for a map, and ``o`` if JSON omits the zero value.
