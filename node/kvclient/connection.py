@@ -199,10 +199,10 @@ class Connection:
         options: list[tuple[str, str | int]] = [
             ("grpc.max_receive_message_length", wanted.max_receive_bytes or -1),
             ("grpc.max_send_message_length", wanted.max_send_bytes or -1),
-            ("grpc.keepalive_time_ms", int(wanted.keepalive_s * 1000)),
-            ("grpc.keepalive_timeout_ms", int(wanted.keepalive_timeout_s * 1000)),
+            ("grpc.keepalive_time_ms", _option_ms(wanted.keepalive_s)),
+            ("grpc.keepalive_timeout_ms", _option_ms(wanted.keepalive_timeout_s)),
             # grpc's minimum time for a connection attempt, by default 20 s.
-            ("grpc.min_reconnect_backoff_ms", int(self._dial_timeout_s * 1000)),
+            ("grpc.min_reconnect_backoff_ms", _option_ms(self._dial_timeout_s)),
             ("grpc.initial_reconnect_backoff_ms", 100),
             ("grpc.max_reconnect_backoff_ms", 1000),
             # Otherwise a new channel to the same address would inherit the old one's backoff.
@@ -594,7 +594,7 @@ class Connections:
                 call = channel.unary_unary(method.path, method.serialize, method.deserialize)
                 response = await call(
                     request,
-                    timeout=max(remaining_s, 0.001),
+                    timeout=None if remaining_s == inf else max(remaining_s, 0.001),
                     metadata=aio.Metadata(*token_metadata(token)),
                 )
         except ConnectionFailedError:
@@ -626,6 +626,11 @@ def error_from_rpc(error: aio.AioRpcError, endpoint: str, *, is_write: bool = Fa
         text = "no answer within the timeout"
     unclear = is_write and code in _UNCLEAR and not was_refused(text)
     return error_from_status(code, text, endpoint=endpoint, is_maybe_applied=unclear)
+
+
+def _option_ms(seconds: float) -> int:
+    """grpc's options have 32 bits."""
+    return int(min(seconds * 1000, 2**31 - 1))
 
 
 def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:

@@ -2,13 +2,14 @@
 
 import sys
 from collections.abc import Iterator
-from typing import IO, Final
+from typing import Final
 
 import click
 from kvclient.output.printer import TxnViews
 
 from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.ctl.stdin import read_line, remaining_lines
 from kvtools.ctl.txn_grammar import TransactionText, parse_compare, parse_operation
 
 __all__ = ["txn"]
@@ -40,7 +41,7 @@ def txn(interactive: bool) -> None:
     from kvnode.pb import rpc_pb2
 
     try:
-        text = _read(sys.stdin, is_prompting=interactive or sys.stdin.isatty())
+        text = _read(is_prompting=interactive or sys.stdin.isatty())
     except ValueError as error:
         raise CommandFailedError(str(error), exit_code=_EXIT_INVALID_INPUT) from None
     request = rpc_pb2.TxnRequest(
@@ -56,7 +57,7 @@ def txn(interactive: bool) -> None:
     session().printer().txn(response, views)
 
 
-def _read(source: IO[str], *, is_prompting: bool) -> TransactionText:
+def _read(*, is_prompting: bool) -> TransactionText:
     def prompt(text: str) -> None:
         if is_prompting:
             click.echo(text)
@@ -64,22 +65,27 @@ def _read(source: IO[str], *, is_prompting: bool) -> TransactionText:
     if is_prompting:
         say("End each block with an empty line. `kvctl help txn` has an example.")
     prompt("compares:")
-    compares = [parse_compare(line) for line in _block(source)]
+    compares = [parse_compare(line) for line in _block()]
     prompt("success requests (get, put, del):")
-    success = [parse_operation(line) for line in _block(source)]
+    success = [parse_operation(line) for line in _block()]
     prompt("failure requests (get, put, del):")
-    failure = [parse_operation(line) for line in _block(source)]
+    failure = [parse_operation(line) for line in _block()]
+    if rest := remaining_lines():
+        raise ValueError(
+            f"{rest[0]!r} comes after the end of the transaction, so nothing was run."
+            " Each empty line ends one of the three blocks; check for an extra one"
+        )
     return TransactionText(compares=compares, success=success, failure=failure)
 
 
-def _block(source: IO[str]) -> Iterator[str]:
+def _block() -> Iterator[str]:
     """Yield the lines before the next empty line.
 
     Raises:
         ValueError: The input ends before the empty line, so the transaction is incomplete.
     """
-    for line in iter(source.readline, ""):
-        if not line.strip():
+    for line in iter(read_line, None):
+        if not line:
             return
-        yield line.strip()
+        yield line
     raise ValueError("the input ended before the empty line that ends a block")

@@ -16,7 +16,7 @@ from kvclient.txn import Sign, compare_create, compare_lease, compare_mod, compa
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl import kv
-from kvtools.ctl.values import split_words, unquote
+from kvtools.ctl.values import BLANKS, split_words, unquote
 
 __all__ = ["Operation", "TransactionText", "parse_compare", "parse_operation"]
 
@@ -25,11 +25,11 @@ _COMPARE = re.compile(
     (?P<target>\w+) \s* \( \s*
     (?P<key> "(?:[^"\\]|\\.)*" | [^)"]* )
     \s* \) \s*
-    (?P<sign> != | [=<>] ) \s*
-    (?P<value> "(?:[^"\\]|\\.)*" | \S+ )
+    (?P<sign> != | [=<>] ) (?![=<>]) \s*
+    (?P<value> "(?:[^"\\]|\\.)*" | [^\s"]\S* )
     \s*
     """,
-    re.VERBOSE,
+    re.VERBOSE | re.ASCII,
 )
 
 
@@ -56,9 +56,9 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
     Raises:
         ValueError: It isn't one; the message quotes the line.
     """
-    match = _COMPARE.fullmatch(line.strip())
+    match = _COMPARE.fullmatch(line.strip(BLANKS))
     if match is None:
-        raise ValueError(f'malformed comparison {line.strip()!r}; a valid one is: mod("key") > "0"')
+        raise ValueError(f'malformed comparison {line!r}; a valid one is: mod("key") > "0"')
     key, value = _literal(match["key"]), _literal(match["value"])
     sign = cast(Sign, match["sign"])
     match match["target"]:
@@ -73,7 +73,7 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
         case "lease":
             # Hexadecimal, like lease IDs everywhere else.
             return compare_lease(key, sign, _number(value, 16, line))
-    raise ValueError(f"unknown target {match['target']!r} in {line.strip()!r}")
+    raise ValueError(f"unknown target {match['target']!r} in {line!r}")
 
 
 def parse_operation(line: str) -> Operation:
@@ -88,10 +88,11 @@ def parse_operation(line: str) -> Operation:
     name, arguments = words[0], words[1:]
     commands = {"get": kv.get, "put": kv.put, "del": kv.delete}
     if name not in commands:
-        raise ValueError(f"unknown request {name!r} in {line.strip()!r}: use get, put or del")
+        raise ValueError(f"unknown request {name!r} in {line!r}: use get, put or del")
     try:
         # No parent context, because only the request's own options apply inside a transaction.
-        params = commands[name].make_context(name, list(arguments)).params
+        # --help would end kvctl with status 0, without running the transaction.
+        params = commands[name].make_context(name, list(arguments), help_option_names=[]).params
         match name:
             case "get":
                 op = rpc_pb2.RequestOp(request_range=kv.range_request(params))
@@ -102,18 +103,18 @@ def parse_operation(line: str) -> Operation:
                 op = rpc_pb2.RequestOp(request_delete_range=kv.delete_request(params))
                 return Operation(op, RangeView())
     except click.UsageError as error:
-        raise ValueError(f"{error.format_message()} (in {line.strip()!r})") from None
+        raise ValueError(f"{error.format_message()} (in {line!r})") from None
 
 
 def _literal(text: str) -> str:
-    return unquote(text) if text.startswith('"') else text.strip()
+    return unquote(text) if text.startswith('"') else text.strip(BLANKS)
 
 
 def _number(text: str, base: int, line: str) -> int:
     try:
         number = int(text, base)
     except ValueError:
-        raise ValueError(f"{text!r} is not a number, in {line.strip()!r}") from None
+        raise ValueError(f"{text!r} is not a number, in {line!r}") from None
     if not -(1 << 63) <= number < 1 << 63:
-        raise ValueError(f"{text!r} does not fit in 64 bits, in {line.strip()!r}")
+        raise ValueError(f"{text!r} does not fit in 64 bits, in {line!r}")
     return number

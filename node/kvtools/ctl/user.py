@@ -1,6 +1,5 @@
 """user add, delete, get, list, passwd, grant-role, revoke-role."""
 
-import sys
 from typing import Final
 
 import click
@@ -12,6 +11,7 @@ from kvclient.output.stdout import write_line
 from kvtools.ctl.app import LazyGroup
 from kvtools.ctl.role import role_view
 from kvtools.ctl.session import CommandFailedError, ask_password, session
+from kvtools.ctl.stdin import read_line, remaining_lines
 
 __all__ = ["user"]
 
@@ -41,6 +41,8 @@ def add(name: str, interactive: bool, new_user_password: str, no_password: bool)
         if separator:
             if not first:
                 raise click.UsageError("empty user name is not allowed")
+            if not rest:
+                raise click.UsageError("empty password; a user without one needs --no-password")
             name, password = first, rest
         else:
             password = _new_password(name, is_interactive=interactive)
@@ -118,11 +120,25 @@ def revoke_role(name: str, role: str) -> None:
     session().printer().answer(response, AnswerView(text=f"Role {role} is revoked from user {name}"))
 
 
+def _password_from_stdin() -> str:
+    password = read_line()
+    if not password:
+        raise ValueError("empty password on standard input")
+    if password.encode(errors="replace").decode() != password:
+        raise ValueError("the password on standard input is not UTF-8")
+    # Scripts often send the password twice, as the terminal asks for it.
+    if any(line != password for line in remaining_lines()):
+        raise ValueError("standard input has several lines, and a password must be one line")
+    return password
+
+
 def _new_password(name: str, *, is_interactive: bool) -> str:
-    """Read a password: the first word of standard input, or two matching entries at the terminal."""
+    """Read a password: a line of standard input, or two matching entries at the terminal."""
     if not is_interactive:
-        words = sys.stdin.readline().split()
-        return words[0] if words else ""
+        try:
+            return _password_from_stdin()
+        except ValueError as error:
+            raise CommandFailedError(str(error), exit_code=_EXIT_BAD_ARGUMENTS) from None
     password = ask_password(f"Password of {name}: ", exit_code=_EXIT_BAD_ARGUMENTS)
     if not password:
         raise CommandFailedError("empty password", exit_code=_EXIT_BAD_ARGUMENTS)

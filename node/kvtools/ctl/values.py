@@ -1,14 +1,20 @@
-"""Parses values on the command line: durations, hexadecimal IDs, quoted words."""
+"""Parses values on the command line: durations, times, hexadecimal IDs, quoted words."""
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, time, timedelta
 
 import click
+from kvnode.config.values import parse_duration_s
 
-__all__ = ["DURATION", "HEX_ID", "REVISION", "TTL", "split_words", "unquote"]
+__all__ = ["BLANKS", "DURATION", "HEX_ID", "REVISION", "TIME", "TTL", "parse_time", "split_words", "unquote"]
 
-_DURATION_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)")
-_UNIT_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+#: What separates words, as in etcdctl.  Python's own idea of a space includes characters that occur in keys.
+BLANKS = " \t\n\f\r"
+
+_AGE = re.compile(r"(?=[\d.])(?:(?P<days>\d+)d)?(?P<rest>[\d.][\w.]*[smh])?(?: +ago)?")
+_UNIT_WORD = re.compile(r" *(second|sec|minute|min|hour|day)s?\b")
 
 
 class _Duration(click.ParamType[float]):
@@ -19,15 +25,32 @@ class _Duration(click.ParamType[float]):
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if isinstance(value, int | float):
             return float(value)
-        text = str(value)
+        for parse in (float, parse_duration_s):
+            with suppress(ValueError):
+                if (seconds := parse(str(value))) >= 0:  # false for nan too
+                    return seconds
+        raise click.BadParameter(f"{value!r} is not a duration like 5s, 500ms or 1m30s", ctx, param)
+
+
+class _Time(click.ParamType[int]):
+    """Parses like `parse_time`.  Unless the text has a date and a zone, it prints what it has chosen."""
+
+    name = "time"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if isinstance(value, int):
+            return value
+        text, name = str(value), param.opts[0] if param else "The time"
         try:
-            return float(text)
-        except ValueError:
-            pass
-        parts = _DURATION_PART.findall(text)
-        if not parts or "".join(number + unit for number, unit in parts) != text:
-            self.fail(f"{text!r} is not a duration like 5s, 500ms or 1m30s", param, ctx)
-        return sum(float(number) * _UNIT_S[unit] for number, unit in parts)
+            time_ms = parse_time(text)
+        except ValueError as error:
+            raise click.UsageError(f"{name}: {error}", ctx) from None
+        with suppress(ValueError):
+            if datetime.fromisoformat(text).tzinfo:
+                return time_ms
+        if not (ctx and ctx.resilient_parsing):
+            click.echo(f"{name} {text} means {_local_text(time_ms // 1000)}", err=True)
+        return time_ms
 
 
 class _Ttl(click.ParamType[int]):
@@ -62,18 +85,58 @@ class _HexId(click.ParamType[int]):
 DURATION = _Duration()
 HEX_ID = _HexId()
 REVISION = click.IntRange(min=0)
+TIME = _Time()
 TTL = _Ttl()
 
+
+def parse_time(text: str, now: datetime | None = None) -> int:
+    """Return the milliseconds since 1970 of ``14:02``, ``10m``, ``10m ago`` or ``2026-12-24T14:02:00Z``.
+
+    A time without a zone is local.  A time of day means the last time that the clock showed it.
+
+    Raises:
+        ValueError: ``text`` is not a time, or the local clock has skipped it or shown it twice.
+    """
+    try:
+        moment = _moment(text.strip(), now or datetime.now(UTC))
+        first_s, second_s = (moment.replace(fold=fold).timestamp() for fold in (0, 1))
+        choices = " or ".join(map(_local_text, sorted((first_s, second_s))))  # also checks the year
+    except (ValueError, OverflowError):
+        raise ValueError(f"{text!r} is not a time like 14:02, 10m or 2026-12-24T14:02:00Z") from None
+    if first_s != second_s:
+        problem = "occurs twice" if first_s < second_s else "does not exist"
+        raise ValueError(f"{text!r} is ambiguous: the clocks change, and it {problem}. Write {choices}")
+    return round(first_s * 1000)
+
+
+def _moment(text: str, now: datetime) -> datetime:
+    if age := _AGE.fullmatch(_UNIT_WORD.sub(lambda unit: unit[1][0], text)):
+        return now - timedelta(days=int(age["days"] or 0), seconds=parse_duration_s(age["rest"] or "0"))
+    text = re.sub(r" *UTC$", "Z", text.upper())
+    if not re.match(r"\d\d?:", text):
+        return datetime.fromisoformat(text)
+    of_day = time.fromisoformat(f"0{text}" if text[1] == ":" else text)
+    today = datetime.combine(now.astimezone(of_day.tzinfo).date(), of_day)
+    has_passed = any(today.replace(fold=fold).timestamp() <= now.timestamp() for fold in (0, 1))
+    return today if has_passed else today - timedelta(days=1)
+
+
+def _local_text(time_s: float) -> str:
+    return datetime.fromtimestamp(time_s, UTC).astimezone().isoformat()
+
+
 _WORD = re.compile(
-    r"""
+    rf"""
       "(?:[^"\\]|\\.)*"     # double quotes: backslash escapes mean what they mean in Go
     | '[^']*'               # single quotes: nothing is special inside
-    | [^\s"']\S*            # a bare word, quotes inside it included
+    | [^{BLANKS}"'][^{BLANKS}]*  # a bare word, quotes inside it included
     """,
     re.VERBOSE,
 )
 
-_ESCAPE = re.compile(r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))", re.DOTALL)
+_ESCAPE = re.compile(
+    r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U(00[0-9a-fA-F]{6})|([0-3][0-7]{2})|(.))", re.DOTALL
+)
 _SIMPLE_ESCAPES = {
     "a": "\a",
     "b": "\b",
@@ -92,7 +155,7 @@ def split_words(line: str) -> list[str]:
     """Split a command from standard input into words, and remove their quotes.
 
     Raises:
-        ValueError: A quote is not closed, or an escape is unknown.
+        ValueError: A quote is not closed, an escape is unknown, or it is unclear where a word ends.
     """
     return list(_words(line))
 
@@ -100,7 +163,7 @@ def split_words(line: str) -> list[str]:
 def _words(line: str) -> Iterator[str]:
     position = 0
     while position < len(line):
-        if line[position].isspace():
+        if line[position] in BLANKS:
             position += 1
             continue
         match = _WORD.match(line, position)
@@ -108,6 +171,11 @@ def _words(line: str) -> Iterator[str]:
             raise ValueError(f"unclosed quote in {line.strip()!r}")
         position = match.end()
         word = match[0]
+        # Both mistakes would add a word, and `del` takes a second word for the end of a range.
+        if line[position : position + 1].strip(BLANKS):
+            raise ValueError(f"a space must follow the closing quote of {word} in {line!r}")
+        if word.isspace():
+            raise ValueError(f"{word!r} in {line!r} looks like a space; remove it, or put it in quotes")
         if word[0] == '"':
             yield unquote(word)
         elif word[0] == "'":
@@ -130,7 +198,7 @@ def unquote(literal: str) -> str:
         if byte_hex:
             return _byte(int(byte_hex, 16))
         if octal:
-            return _byte(int(octal, 8) & 0xFF)
+            return _byte(int(octal, 8))
         if short or long:
             return chr(int(short or long, 16))
         if simple in _SIMPLE_ESCAPES:

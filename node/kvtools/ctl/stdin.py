@@ -1,0 +1,59 @@
+"""Reads lines from standard input, and finds input that a command would otherwise leave unread."""
+
+import codecs
+import io
+import os
+import select
+import sys
+import time
+from typing import Final
+
+from kvclient.keys import as_text
+
+from kvtools.ctl.values import BLANKS
+
+__all__ = ["read_line", "remaining_lines"]
+
+#: How long to wait for the end of a pipe.  Its writer may keep it open until kvctl has answered.
+_PIPE_WAIT_S: Final = 1.0
+#: How long to wait for the rest of a text that was pasted into a terminal.
+_PASTE_WAIT_S: Final = 0.05
+_PIECE_BYTES: Final = 1 << 16
+
+
+def read_line() -> str | None:
+    """Return the next line without the blanks around it, or None at the end of the input.
+
+    Raises:
+        ValueError: The input is in UTF-16.
+    """
+    line = sys.stdin.buffer.readline()
+    if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise ValueError("standard input is encoded as UTF-16; save it as UTF-8")
+    return as_text(line.removeprefix(codecs.BOM_UTF8)).strip(BLANKS) if line else None
+
+
+def remaining_lines() -> list[str]:
+    """Return the unread lines that aren't empty.  Of a long input, return only the first ones."""
+    try:
+        rest = _read_pending(sys.stdin.fileno())
+    except io.UnsupportedOperation:  # A program that calls kvctl has replaced sys.stdin.
+        rest = sys.stdin.buffer.read()
+    return [text for line in as_text(rest).split("\n") if (text := line.strip(BLANKS))]
+
+
+def _read_pending(descriptor: int) -> bytes:
+    deadline_s = time.monotonic() + (_PASTE_WAIT_S if os.isatty(descriptor) else _PIPE_WAIT_S)
+    rest, was_blocking = b"", os.get_blocking(descriptor)
+    os.set_blocking(descriptor, False)
+    try:
+        while (piece := sys.stdin.buffer.read(_PIECE_BYTES)) != b"":
+            rest = (rest + (piece or b"")).lstrip()  # None: nothing has arrived yet
+            if len(rest) >= _PIECE_BYTES:
+                return rest.rpartition(b"\n")[0] or rest
+            if (wait_s := deadline_s - time.monotonic()) <= 0:
+                break
+            select.select([descriptor], [], [], wait_s)
+    finally:
+        os.set_blocking(descriptor, was_blocking)
+    return rest
