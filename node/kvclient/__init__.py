@@ -98,7 +98,7 @@ __all__ = [
 
 _MODULES = {
     "Change": "records",
-    "Client": "sync.either",
+    "Client": "_compat.either",
     "Credentials": "tokens",
     "Election": "election",
     "KeyRange": "keys",

@@ -25,6 +25,8 @@ _MOVED = {
     "kvclient.follow.passing": "kvtools.migrate.forwarding",
     "kvclient.offline": "kvtools.offline",
     "kvclient.stores": "kvtools.stores",
+    "kvclient.sync.awaiting": "kvclient._compat.awaiting",
+    "kvclient.sync.either": "kvclient._compat.either",
 }
 
 

@@ -39,6 +39,10 @@ class Runner:
         self._thread: _Thread | None = None
         self._is_stopped = False
 
+    @property
+    def has_started(self) -> bool:
+        return self._thread is not None
+
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Run ``call`` in the thread and wait for its result.
 

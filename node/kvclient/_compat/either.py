@@ -1,23 +1,28 @@
 """``kvclient.Client``: the synchronous client, which becomes the asynchronous one if a program awaits it.
 
 This name was released for both clients, and programs for both must keep working.  A running event loop
-doesn't tell them apart, because a coroutine may use the synchronous client.  So ``with`` or ``async with``
-decides.  Without either, the client turns asynchronous at the first call whose result is awaited.
+doesn't tell them apart, because a coroutine may use the synchronous client.  So the first use decides:
+``async with`` or a call that is certain to be awaited chooses asyncio, and anything else doesn't.
+
+A synchronous client outside a ``with`` block still serves a call that is certain to be awaited, because
+released programs may mix both kinds.  That changes nothing for its other calls.
 """
 
 import sys
+import warnings
 from collections.abc import Callable, Iterable
 from functools import partial, wraps
+from inspect import isasyncgenfunction, iscoroutinefunction
 from types import FrameType
 from typing import Any, Self
 
 from kvclient import client as asynchronous
 from kvclient import sync
+from kvclient._compat.awaiting import awaits_result, drops_result
 from kvclient.connection import ConnectionOptions
 from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.environment import FollowedSecret
 from kvclient.lease import LeaseCalls
-from kvclient.sync.awaiting import awaits_result
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 
@@ -29,11 +34,45 @@ def _either(synchronous: Callable[..., Any]) -> Any:
 
     @wraps(synchronous)
     def method(self: "Client", *args: Any, **options: Any) -> Any:
-        if self._serves_async(sys._getframe(1)):
+        if self._serves_async(sys._getframe(1), synchronous.__name__):
             return getattr(self._aio, synchronous.__name__)(*args, **options)
         return synchronous(self, *args, **options)
 
     return method
+
+
+def _guarded(client: "Client", value: Any) -> Any:
+    """Wrap a method that only the asynchronous client has, so that a missing ``await`` is an error."""
+    if client._is_async or not (iscoroutinefunction(value) or isasyncgenfunction(value)):
+        return value
+
+    @wraps(value)
+    def method(*args: Any, **options: Any) -> Any:
+        caller, name = sys._getframe(1), value.__name__
+        if awaits_result(caller):
+            client._note_await(stacklevel=3)
+        elif client._mode() is False or drops_result(caller, name):
+            raise TypeError(f"{name}() exists only for asyncio and must be awaited; use kvclient.aio.Client")
+        return value(*args, **options)
+
+    return method
+
+
+class _GuardedCalls:
+    """A group of calls, such as ``client.auth``, of a client that may be synchronous."""
+
+    def __init__(self, client: "Client", calls: object) -> None:
+        self._client, self._calls = client, calls
+
+    def __getattr__(self, name: str) -> Any:
+        return _guarded(self._client, getattr(self._calls, name))
+
+    def __setattr__(self, name: str, value: object) -> None:
+        # A test's patch must outlive this wrapper.
+        object.__setattr__(self if name in ("_client", "_calls") else self._calls, name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(self._calls, name)
 
 
 class _Leases:
@@ -48,7 +87,7 @@ class _Leases:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not hasattr(LeaseCalls, name):
             raise AttributeError(f"client.lease has no attribute {name!r}")
-        return getattr(self._client._aio.lease, name)
+        return _guarded(self._client, getattr(self._client._aio.lease, name))
 
 
 class _Lease:
@@ -67,13 +106,16 @@ class _Forwarded:
     def __get__(self, client: "Client | None", _: type) -> Any:
         if client is None:
             return getattr(asynchronous.Client, self._name, self)
-        if client._is_async is False and self._name != "endpoints":
+        if client._has_with_block and self._name != "endpoints":
             raise AttributeError(f"the synchronous client has no {self._name!r}; kvclient.aio.Client has")
-        return getattr(client._aio, self._name)
+        value = getattr(client._aio, self._name)
+        if client._is_async or hasattr(asynchronous.Client, self._name):
+            return _guarded(client, value)
+        return _GuardedCalls(client, value)
 
 
 class Client(sync.Client):
-    """A client of one cluster; see `kvclient.sync.Client`.  For asyncio, prefer `kvclient.aio.Client`."""
+    """A client of one cluster; see `kvclient.sync.Client`.  For asyncio, use `kvclient.aio.Client`."""
 
     def __init__(
         self,
@@ -97,6 +139,7 @@ class Client(sync.Client):
         self._new_aio = partial(asynchronous.Client, self._aio.endpoints, **options)
         super().__init__(self._aio.endpoints, **options)
         self._is_async: bool | None = None
+        self._has_with_block = self._has_warned = self._was_sync = False
 
     compare_and_swap = _either(sync.Client.compare_and_swap)
     delete = _either(sync.Client.delete)
@@ -117,18 +160,21 @@ class Client(sync.Client):
 
     def close(self) -> Any:
         """Close all connections."""
-        return self._close_async() if self._serves_async(sys._getframe(1)) else super().close()
+        return self._close_async() if self._serves_async(sys._getframe(1), "close") else super().close()
 
     def __enter__(self) -> Self:
-        self._is_async = False
+        self._is_async, self._has_with_block = False, True
         return self
 
     async def __aenter__(self) -> Self:
-        self._is_async = True
+        self._note_await(stacklevel=3)
+        self._was_sync = not self._is_async
+        self._is_async, self._has_with_block = True, False
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+        self._is_async = not self._was_sync
 
     def _follow(self, secret: FollowedSecret) -> None:
         super()._follow(secret)
@@ -139,8 +185,30 @@ class Client(sync.Client):
         closing, self._aio = self._aio, self._new_aio()
         await closing.close()
 
-    def _serves_async(self, caller: FrameType) -> bool:
-        # The program may have awaited a call that only the asynchronous client has, such as `range`.
-        if self._is_async is None and (self._aio._connections.gate.was_entered or awaits_result(caller)):
+    def _mode(self) -> bool | None:
+        """Return whether the client is asynchronous; None before its first use."""
+        # The first use may have been a call that only one of the two clients has.
+        if self._is_async is None and (self._thread.has_started or self._aio._connections.gate.was_entered):
+            self._is_async = not self._thread.has_started
+        return self._is_async
+
+    def _serves_async(self, caller: FrameType, method: str) -> bool:
+        if not self._mode() and (self._has_with_block or not awaits_result(caller)):
+            self._is_async = False
+            return False
+        # Without an `await`, `close` loses nothing, and such programs have always run.
+        if method != "close" and drops_result(caller, method):
+            raise TypeError(
+                f"{method}() must be awaited, because the first use of this client was."
+                " For calls without await, use kvclient.sync.Client"
+            )
+        self._note_await(stacklevel=4)
+        return True
+
+    def _note_await(self, stacklevel: int) -> None:
+        if not self._has_warned:
+            text = "awaiting kvclient.Client is deprecated since 0.3.0; use kvclient.aio.Client"
+            warnings.warn(text, DeprecationWarning, stacklevel=stacklevel)
+            self._has_warned = True
+        if self._mode() is None:
             self._is_async = True
-        return bool(self._is_async)

@@ -1,0 +1,52 @@
+"""Finds out whether a function is certain to reach one of some expressions."""
+
+import ast
+import re
+from collections.abc import Iterable, Set
+from dataclasses import dataclass
+
+__all__ = ["Goals"]
+
+
+@dataclass(frozen=True, slots=True)
+class Goals:
+    """The expressions that await a variable."""
+
+    nodes: Set[ast.AST]
+    #: The variable's name, if it is a list of calls.  Tests of its length only delay the ``await``.
+    collection: str | None
+
+    def are_reached(self, code: Iterable[ast.AST]) -> bool | None:
+        """Return True if each path reaches a goal or raises, False if one leaves before, and else None."""
+        return next((found for node in code if (found := self._reached_in(node)) is not None), None)
+
+    def _reached_in(self, node: ast.AST) -> bool | None:
+        if node in self.nodes or isinstance(node, ast.Raise):
+            return True
+        match node:
+            case ast.If(test, body, orelse):
+                return self._reached_in(test) or self._reached_in_all(test, body, orelse)
+            case ast.IfExp(test, first, second):
+                return self._reached_in(test) or self._reached_in_all(test, [first], [second])
+            case ast.Match(subject, cases):
+                return self._reached_in(subject) or self._reached_in_all(subject, cases, [])
+            case ast.BoolOp(values=values):
+                return self._reached_in(values[0])
+            case ast.Try(body, handlers, orelse, finalbody):
+                # `try: await result` with `except TypeError` is a way to accept both kinds of results.
+                is_probe = any(each.type and ast.unparse(each.type) == "TypeError" for each in handlers)
+                return None if is_probe else self.are_reached([*finalbody, *body, *orelse])
+            case ast.Return() | ast.Continue() | ast.Break():
+                return bool(self.are_reached(ast.iter_child_nodes(node)))
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.For() | ast.AsyncFor() | ast.While():
+                # Their jumps and errors say nothing about the code after them.
+                if self.nodes.isdisjoint(ast.walk(node)):
+                    return None
+        return self.are_reached(ast.iter_child_nodes(node))
+
+    def _reached_in_all(self, test: ast.expr, *branches: Iterable[ast.AST]) -> bool | None:
+        found = [self.are_reached(branch) for branch in branches]
+        name = re.escape(self.collection or "")
+        if name and re.fullmatch(rf"(not )?({name}|len\({name}\).*)", ast.unparse(test)):
+            return any(found) or None
+        return False if False in found else all(found) or None
