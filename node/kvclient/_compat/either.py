@@ -150,13 +150,18 @@ class Client(sync.Client):
 
     lease: Any = _Lease()
     auth = _Forwarded()
+    avoid_endpoint = _Forwarded()
     call = _Forwarded()
     cluster = _Forwarded()
     compact = _Forwarded()
     endpoints = _Forwarded()
+    history = _Forwarded()
     maintenance = _Forwarded()
+    open_channel = _Forwarded()
     pages = _Forwarded()
+    prefer_endpoint = _Forwarded()
     range = _Forwarded()
+    tokens = _Forwarded()
 
     def close(self) -> Any:
         """Close all connections."""

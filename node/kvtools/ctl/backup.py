@@ -1,29 +1,21 @@
-"""backup run, list, verify, restore, undelete."""
+"""backup run, list, verify, restore."""
 
 import asyncio
-import json
 import logging
-import re
 import signal
-import sys
-from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from datetime import UTC, datetime, time, timedelta
-from functools import wraps
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 from kvclient.client import Client
-from kvclient.keys import as_bytes
-from kvclient.output.printer import UnsupportedFormatError
 
 from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.archive_options import SCRATCH, logging_to_stderr, print_result, with_archive, with_point
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
 from kvtools.ctl.snapshot import restore as restore_snapshot
-from kvtools.ctl.values import DURATION
+from kvtools.ctl.values import DURATION, TIME
 
 if TYPE_CHECKING:
     from kvtools.backup.archive import Archive
@@ -31,81 +23,17 @@ if TYPE_CHECKING:
 
 __all__ = ["backup"]
 
-Command = Callable[..., None]
-
 backup = LazyGroup(
     "backup",
+    lazy={"undelete": ("rollback:undelete", "Put the deleted keys of a prefix back into the cluster.")},
     help="Keep backups in a folder or bucket, and restore any moment.\n\n"
     "URL is a folder, s3://bucket/folder, gs://bucket/folder or az://container/folder.  Credentials come from"
     " the cloud's usual environment variables.",
 )
 
-_SCRATCH = click.option(
-    "--scratch-dir",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory for temporary copies of the data.",
-)
-
-
-def _with_archive(command: Command) -> Command:
-    """Give a command the archive that its URL and options name, and report the archive's errors."""
-
-    @click.argument("url")
-    @click.option(
-        "--encryption-key",
-        metavar="FILE",
-        help="An age key, as age-keygen writes it.  To write backups, the public key is enough.",
-    )
-    @click.option(
-        "--store-endpoint", metavar="URL", help="Address of the store, if it isn't the cloud's own."
-    )
-    @click.option("--store-region", metavar="REGION", help="Region of the bucket.")
-    @wraps(command)
-    def opening(
-        url: str,
-        encryption_key: str | None,
-        store_endpoint: str | None,
-        store_region: str | None,
-        **rest: Any,
-    ) -> None:
-        from kvtools.backup.archive import Archive
-        from kvtools.changes.errors import BackupError
-        from kvtools.stores import Key, StoreError, StoreOptions, open_store
-
-        if session().write_out not in (None, "simple", "json"):
-            raise UnsupportedFormatError("kvctl backup has only the output formats simple and json")
-        try:
-            key = None if encryption_key is None else Key.load(encryption_key)
-            store = open_store(url, StoreOptions(endpoint=store_endpoint, region=store_region))
-            with _logging():
-                command(Archive(store, key), **rest)
-        except (BackupError, StoreError) as error:
-            raise CommandFailedError(str(error)) from None
-
-    return opening
-
-
-def _with_point(command: Command) -> Command:
-    @click.option("--revision", type=click.IntRange(min=1), help="The revision to go back to.")
-    @click.option(
-        "--time",
-        "moment",
-        metavar="TIME",
-        help="The time to go back to, such as 14:02 or 2026-12-24T14:02:00Z.  Without a zone, it is local.",
-    )
-    @wraps(command)
-    def choosing(*arguments: Any, revision: int | None, moment: str | None, **rest: Any) -> None:
-        from kvtools.backup.catalog import Point
-
-        if revision is not None and moment is not None:
-            raise click.UsageError("give either --revision or --time")
-        command(*arguments, Point(revision, None if moment is None else _parse_time(moment)), **rest)
-
-    return choosing
-
 
 @backup.command("run")
-@_with_archive
+@with_archive
 @click.option("--schedule", metavar="CRON", help="Keep running, and take snapshots at these times.")
 @click.option(
     "--time-zone", metavar="ZONE", default="UTC", show_default=True, help="Time zone of --schedule."
@@ -130,7 +58,7 @@ def _with_point(command: Command) -> Command:
     show_default=True,
     help="Time between the hashes that verify compares with.  For each, a member reads all its data.",
 )
-@_SCRATCH
+@SCRATCH
 def run(
     archive: "Archive",
     schedule: str | None,
@@ -181,17 +109,17 @@ def run(
                 await task
 
     if schedule is not None or continuous:
-        with _logging(logging.INFO):
+        with logging_to_stderr(logging.INFO):
             session().run(keep_running)
         return
     with progress("snapshot") as report:
         saved = session().run(lambda client: Archiver(client, archive, settings).run_once(report))
     at = time_text(saved.time_ms)
-    _print(f"Saved revision {saved.revision} in {archive.store}", revision=saved.revision, time=at)
+    print_result(f"Saved revision {saved.revision} in {archive.store}", revision=saved.revision, time=at)
 
 
 @backup.command("list")
-@_with_archive
+@with_archive
 def list_(archive: "Archive") -> None:
     """Show the snapshots at URL, and the revisions and times that can be restored from each."""
     from kvtools.backup.catalog import time_text
@@ -220,12 +148,12 @@ def list_(archive: "Archive") -> None:
                 "problem": each.problem,
             }
         )
-    _print("\n".join(lines), cluster_id=catalog.cluster_id, windows=windows)
+    print_result("\n".join(lines), cluster_id=catalog.cluster_id, windows=windows)
 
 
 @backup.command("verify")
-@_with_archive
-@_SCRATCH
+@with_archive
+@SCRATCH
 def verify_(archive: "Archive", scratch_dir: Path | None) -> None:
     """Check every file at URL, restore the latest state, and compare its hash with the cluster's.
 
@@ -235,7 +163,7 @@ def verify_(archive: "Archive", scratch_dir: Path | None) -> None:
 
     with progress("snapshot") as report:
         files, revision, found = prove(archive, scratch=scratch_dir, on_progress=report)
-    _print(
+    print_result(
         f"Checked {files} files and restored revision {revision}."
         f" At revision {found.revision}, the hash is the cluster's: {found.value}",
         files=files,
@@ -256,14 +184,14 @@ def verify_(archive: "Archive", scratch_dir: Path | None) -> None:
         ),
     ],
 )
-@_with_archive
-@_with_point
+@with_archive
+@with_point
 @click.option(
     "--snapshot-file",
     type=click.Path(dir_okay=False, path_type=Path),
     help="Write a snapshot file instead of a data directory.",
 )
-@_SCRATCH
+@SCRATCH
 def restore(
     archive: "Archive",
     point: "Point",
@@ -292,7 +220,7 @@ def restore(
         with progress("snapshot") as report:
             found = restore_file(archive, point, snapshot_file, scratch=scratch_dir, on_progress=report)
         at = time_text(found.time_ms)
-        _print(
+        print_result(
             f"Restored revision {found.revision} of {at} to {snapshot_file}", revision=found.revision, time=at
         )
         return
@@ -313,81 +241,5 @@ def restore(
         click.echo(f"Restored revision {found.revision} of {time_text(found.time_ms)}")
 
 
-@backup.command("undelete")
-@_with_archive
-@_with_point
-@click.argument("prefix")
-@click.option("--apply", "applies", is_flag=True, help="Write the keys.  Without this, it is a dry run.")
-@click.option("--overwrite", is_flag=True, help="Also put back the old values of keys that exist.")
-@click.option("--values", "shows_values", is_flag=True, help="Print the old values too.")
-@_SCRATCH
-def undelete(
-    archive: "Archive",
-    point: "Point",
-    prefix: str,
-    applies: bool,
-    overwrite: bool,
-    shows_values: bool,
-    scratch_dir: Path | None,
-) -> None:
-    """Show the keys that PREFIX had at a time or revision, and put the missing ones back into the cluster.
-
-    The keys get new revisions.  Nothing is deleted, and keys whose lease has ended are left out.
-    """
-    from base64 import b64encode
-
-    from kvtools.backup.undelete import Outcome, keys_at, put_back
-
-    with progress("snapshot") as report:
-        revision, pairs = keys_at(archive, point, as_bytes(prefix), scratch=scratch_dir, on_progress=report)
-    counts = Counter[Outcome]()
-
-    async def work(client: Client) -> None:
-        async for pair, outcome in put_back(client, pairs, overwrites=overwrite, is_dry_run=not applies):
-            counts[outcome] += 1
-            shown = {"key": pair.key} | ({"value": pair.value} if shows_values else {})
-            text = " ".join(data.hex() if session().is_hex else repr(data)[2:-1] for data in shown.values())
-            encoded = {name: b64encode(data).decode() for name, data in shown.items()}
-            _print(f"{outcome:<12}{text}", outcome=outcome, **encoded)
-
-    session().run(work)
-    written = counts[Outcome.MISSING] + counts[Outcome.OVERWRITTEN]
-    summary = f"{written} of the {len(pairs)} keys of revision {revision}"
-    text = f"Put back {summary}." if applies else f"This was a dry run. --apply would put back {summary}."
-    if not written and point.revision is None and point.time_ms is None:
-        text += " That is the archive's latest state. To go back before a deletion, add --time or --revision."
-    _print(text, revision=revision, keys=len(pairs), put_back=written, dry_run=not applies)
-
-
-def _print(text: str, **fields: object) -> None:
-    click.echo(text if session().is_plain else json.dumps(fields))
-
-
 def _parse_time(text: str) -> int:
-    """Return milliseconds since 1970.  A time of day means the last time that the clock showed it."""
-    try:
-        if re.match(r"\d\d?:", text):
-            of_day = time.fromisoformat(text if text[2] == ":" else f"0{text}")
-            now = datetime.now(of_day.tzinfo)
-            moment = datetime.combine(now.date(), of_day)
-            moment -= timedelta(days=moment > now)
-        else:
-            moment = datetime.fromisoformat(text)
-        return round(moment.astimezone(UTC).timestamp() * 1000)
-    except (ValueError, OverflowError):
-        raise click.UsageError(f"--time: {text!r} is not a time like 14:02 or 2026-12-24T14:02:00Z") from None
-
-
-@contextmanager
-def _logging(level: int = logging.WARNING) -> Iterator[None]:
-    """Print the messages of `kvtools.backup` on standard error."""
-    logger, handler = logging.getLogger("kvtools"), logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
-    former = logger.level, logger.handlers
-    logger.setLevel(level)
-    logger.handlers = [handler]
-    try:
-        yield
-    finally:
-        logger.setLevel(former[0])
-        logger.handlers = former[1]
+    return TIME.convert(text, None, None)
