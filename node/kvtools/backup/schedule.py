@@ -1,30 +1,41 @@
 """Cron schedules with a time zone."""
 
 from datetime import UTC, datetime
+from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
 from kvtools.backup.clock import is_ahead
 
-__all__ = ["Schedule"]
+__all__ = ["NICKNAMES", "Schedule"]
+
+NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class Schedule:
-    """A cron expression such as ``0 3 * * *``.
+    """A cron expression such as ``0 3 * * *``, or a nickname such as ``@daily``.
 
     Raises:
         ValueError: The expression or the time zone is wrong.
     """
 
     def __init__(self, expression: str, time_zone: str = "UTC") -> None:
-        self._expression = expression
+        self._expression = NICKNAMES.get(expression, expression)
         try:
             self._zone = ZoneInfo(time_zone)
         except (ZoneInfoNotFoundError, ValueError, OSError):
             raise ValueError(f"{time_zone!r} is not a time zone such as Europe/Berlin") from None
         try:
-            next(CronSim(expression, datetime.now(UTC)))
+            next(CronSim(self._expression, datetime.now(UTC)))
         except (CronSimError, StopIteration) as error:
             problem = str(error) or "it never matches"
             raise ValueError(

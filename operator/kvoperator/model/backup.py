@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvtools.backup.schedule import Schedule
+from kvtools.backup.schedule import NICKNAMES, Schedule
 
 from kvoperator.model.names import GROUP
 from kvoperator.model.places import S3Object, VolumeFile, read_folder
@@ -36,14 +36,6 @@ BACKUP_CONDITION: Final = "BackupReady"
 LAST_PROOF: Final = "KVOPERATOR_LAST_PROOF"
 MORE_AUTHORITIES: Final = "KVOPERATOR_AUTHORITIES"
 """Environment variables of the archiver. The second is set while the members move to other certificates."""
-
-_NICKNAMES: Final = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +77,7 @@ def read_backup(
         raise SpecError(reader.path("timeZone"), zone, "a time zone such as Europe/Berlin") from None
     return BackupSpec(
         target=read_folder(reader.section("target")),
-        schedule=_schedule(reader) or _NICKNAMES["@daily"],
+        schedule=_schedule(reader) or NICKNAMES["@daily"],
         time_zone=zone,
         is_continuous=reader.boolean("continuous", False),
         keep_count=_positive(retention, "count"),
@@ -103,7 +95,7 @@ def read_backup(
 def _schedule(reader: Reader) -> str | None:
     if (text := reader.text("schedule")) is None:
         return None
-    expression = _NICKNAMES.get(text, text)
+    expression = NICKNAMES.get(text, text)
     error = SpecError(reader.path("schedule"), text, "five cron fields that match a day, such as '0 3 * * *'")
     # The library would take a sixth field for seconds.
     if len(expression.split()) != 5:
