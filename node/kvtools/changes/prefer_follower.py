@@ -29,4 +29,4 @@ async def spare_leader(client: Client, timeout_s: float = _TIMEOUT_S) -> None:
         # Twice, because the client goes round from the last endpoint to the first.
         for endpoint, is_good in 2 * list(zip(endpoints, answers, strict=True)):
             if not is_good:
-                client._connections.avoid(endpoint)
+                client.avoid_endpoint(endpoint)

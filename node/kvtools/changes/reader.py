@@ -3,6 +3,9 @@
 A watch of all keys gives the revisions.  Leases, users and the compaction mark have no revision, so they are
 polled.  The result of a poll enters the stream after all revisions that preceded the poll.  So a lease never
 ends before its keys are deleted.
+
+An ordinary client reconnects silently, possibly to another history.  So give the reader a pinned client that
+has passed `continuity.check`.
 """
 
 import asyncio
@@ -11,7 +14,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
 from itertools import groupby
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvclient.client import Client
 from kvclient.errors import CompactedError, KvClientError
@@ -61,6 +64,16 @@ async def events_at(client: Client, revision: int, *, is_serializable: bool = Fa
     if batch is None:
         raise BackupError(f"the watch did not send revision {revision}")
     return encode_events(event for event in batch.events if event.kv.mod_revision == revision)
+
+
+class _Poll(NamedTuple):
+    leases: set[int]
+    #: The TTLs of the new leases.
+    granted: dict[int, int]
+    others: list[tuple[Kind, bytes]]
+    #: When these were known, and the cluster's revision just after that.
+    time_ms: int
+    revision: int
 
 
 class ChangeReader:
@@ -116,7 +129,7 @@ class ChangeReader:
                     while not polling.done() and (batch := await _next_unless(watcher, polling)):
                         for change in await self._changes_of(batch):
                             yield change
-                    listed, granted, others, target = polling.result()
+                    listed, granted, others, polled_ms, target = polling.result()
                 while self._revision < target:
                     if (batch := await _next(watcher, loop.time() + _STALL_S)) is None:
                         raise BackupError(f"the watch did not send revision {self._revision + 1}")
@@ -127,11 +140,11 @@ class ChangeReader:
                     key: ttl_s for key, ttl_s in (self._leases | granted | ended).items() if ttl_s
                 }
                 if is_whole:
-                    yield self._change(Kind.ALL_LEASES, encode_leases(self._leases))
+                    yield self._change(Kind.ALL_LEASES, encode_leases(self._leases), polled_ms)
                 elif granted or ended:
-                    yield self._change(Kind.LEASES, encode_leases(granted | ended))
+                    yield self._change(Kind.LEASES, encode_leases(granted | ended), polled_ms)
                 for other in (*others, (Kind.PROGRESS, b"")):
-                    yield self._change(*other)
+                    yield self._change(*other, polled_ms)
                 async with _running(self._pause(next_poll_s)) as pausing:
                     while not pausing.done() and (batch := await _next_unless(watcher, pausing)):
                         for change in await self._changes_of(batch):
@@ -151,16 +164,15 @@ class ChangeReader:
             async with asyncio.timeout_at(until_s):
                 await self._is_poll_due.wait()
 
-    async def _poll(self, is_whole: bool) -> tuple[set[int], dict[int, int], list[tuple[Kind, bytes]], int]:
-        """Return the leases, the new ones' TTLs, other changes, and a revision that precedes none of them."""
+    async def _poll(self, is_whole: bool) -> _Poll:
         await self._current_revision()  # so that the member's list of leases is up to date
         listed = {lease.ID for lease in (await self._client.lease.list()).leases}
         granted = await self._ttls(listed if is_whole else listed - self._leases.keys())
         others = await self._poll_others(is_whole)
-        return listed, granted, others, await self._current_revision()
+        return _Poll(listed, granted, others, now_ms(), await self._current_revision())
 
-    def _change(self, kind: Kind, data: bytes) -> Change:
-        return Change(kind, self._revision, now_ms(), data)
+    def _change(self, kind: Kind, data: bytes, time_ms: int = 0) -> Change:
+        return Change(kind, self._revision, time_ms or now_ms(), data)
 
     async def _current_revision(self) -> int:
         reached = self._revision

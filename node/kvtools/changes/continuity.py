@@ -1,0 +1,219 @@
+"""Proves that a source still has the history that a copy was made from.
+
+A cluster's ID doesn't prove it: the ID stays when a cluster is recreated with the same flags, or goes back to
+an older copy of its disks.  Run the check on each new connection, with a client from `kvclient.pinned`.
+"""
+
+import struct
+import zlib
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import StrEnum
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+from kvclient.client import Client
+from kvclient.errors import CompactedError, KvClientError
+from kvclient.history import Ancestry, NoHistoryError, Position, ancestry, position_of
+from kvclient.keys import everything, from_key
+from kvnode.pb.history_pb2 import HistoryStatusResponse, Lineage
+from kvnode.pb.kv_pb2 import KeyValue
+from kvnode.status import StatusCode
+
+from kvtools.changes.errors import ForeignArchiveError
+from kvtools.changes.reader import current, events_at
+
+__all__ = [
+    "HASH_TIMEOUT_S",
+    "Break",
+    "Cause",
+    "Compare",
+    "Mark",
+    "OtherHistoryError",
+    "check",
+    "digest_at",
+    "digest_of",
+    "fingerprint_at",
+    "history_of",
+    "mark_of",
+    "require",
+    "same_keys",
+]
+
+#: Tells whether the copy and the source have the same keys at a revision, or returns None if it can't.
+Compare = Callable[[int], Awaitable[bool | None]]
+
+#: For a hash, the member reads all its data.
+HASH_TIMEOUT_S: Final = 3600.0
+#: The values may be large, so pages grow only while they are small.
+_FIRST_PAGE_KEYS: Final = 16
+_MAX_PAGE_KEYS: Final = 2000
+_PAGE_BYTES: Final = 4 << 20
+_MARK: Final = struct.Struct(">QqQQIQ")
+
+
+class Mark(NamedTuple):
+    """What a copy knows of its source.  0 means unknown."""
+
+    cluster_id: int
+    revision: int
+    history_id: int = 0
+    #: The random ID of the term that made the revision.  With that of an earlier term, the data decide.
+    term_id: int = 0
+    #: CRC-32 of the revision's events.
+    fingerprint: int = 0
+    auth_revision: int = 0
+
+    def encode(self) -> bytes:
+        return _MARK.pack(*self)
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Mark":
+        return cls(*_MARK.unpack(data))
+
+
+class Cause(StrEnum):
+    """Why a source doesn't continue a copy.  The values are stored in archives."""
+
+    OTHER_CLUSTER = "other-cluster"
+    OTHER_HISTORY = "other-history"
+    #: The source was restored or recovered from the copy's history, at the copy's revision or later.
+    BRANCHED = "branched"
+    BEHIND = "behind"
+    DIFFERENT = "different"
+    #: Nothing contradicts the copy, but the evidence is gone.
+    UNPROVEN = "unproven"
+
+
+class Break(NamedTuple):
+    """The verdict that a source has another history than a copy."""
+
+    cause: Cause
+    text: str
+
+
+class OtherHistoryError(ForeignArchiveError):
+    """The source is not proven to continue the copy."""
+
+    def __init__(self, found: Break) -> None:
+        super().__init__(found.text)
+        self.found = found
+
+
+async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Break | None:
+    """Return None if the source is proven to have passed through the mark.
+
+    The terms prove that even after a compaction.  Without them ``compare`` decides, and then the fingerprint.
+
+    Raises:
+        KvClientError, BackupError: The source has not answered.  That is no verdict.
+    """
+    status = await history_of(source)
+    header, lineage = (status.header, status.lineage) if status else (await current(source), Lineage())
+    if found := _other_identity(mark, header.cluster_id, lineage):
+        return found
+    if header.revision < mark.revision:
+        reached = f"the source is at revision {header.revision}, but had reached {mark.revision}"
+        return Break(Cause.BEHIND, f"{reached}: it was recreated or restored, or has lost data")
+    if mark.auth_revision > 1 and 0 < await _auth_revision(source) < mark.auth_revision:
+        return Break(Cause.BEHIND, "the source has lost changes of its users or roles")
+    position = Position(mark.history_id, mark.term_id, mark.revision)
+    if mark.revision <= 1 or (mark.history_id and ancestry(position, lineage) is Ancestry.ANCESTOR):
+        return None
+    return await _check_data(source, mark, compare)
+
+
+async def require(source: Client, mark: Mark, compare: Compare | None = None) -> None:
+    """Like `check`, but raise OtherHistoryError."""
+    if found := await check(source, mark, compare):
+        raise OtherHistoryError(found)
+
+
+async def mark_of(source: Client, revision: int = 0) -> Mark:
+    """Return the mark of one of the source's revisions; by default, of the last."""
+    auth_revision = await _auth_revision(source)
+    if status := await history_of(source):
+        history_id, term_id, revision = position_of(status.lineage, revision)
+        return Mark(status.header.cluster_id, revision, history_id, term_id, 0, auth_revision)
+    header = await current(source)
+    revision = revision or header.revision
+    return Mark(header.cluster_id, revision, 0, 0, await fingerprint_at(source, revision), auth_revision)
+
+
+async def history_of(source: Client) -> HistoryStatusResponse | None:
+    """Return the source's lineage and time, or None if it records none."""
+    with suppress(NoHistoryError):
+        return await source.history.status()
+    return None
+
+
+async def same_keys(source: Client, copy: Client, revision: int) -> bool | None:
+    """The `Compare` for a copy that is a running cluster."""
+    with suppress(CompactedError):
+        theirs = await source.maintenance.hash_kv(revision=revision, timeout_s=HASH_TIMEOUT_S)
+        ours = await copy.maintenance.hash_kv(revision=revision, timeout_s=HASH_TIMEOUT_S)
+        # Different hashes prove nothing, because they also depend on the compactions.
+        if ours.hash == theirs.hash:
+            return True
+    if (expected := await digest_at(source, revision)) is None:
+        return None
+    found = await digest_at(copy, revision, is_serializable=True)
+    return None if found is None else found == expected
+
+
+async def digest_at(client: Client, revision: int, *, is_serializable: bool = False) -> int | None:
+    """Return the sum of `digest_of` over all keys at a revision, or None if that is compacted."""
+    total, rest, limit = 0, everything(), _FIRST_PAGE_KEYS
+    with suppress(CompactedError):
+        while True:
+            page = await client.range(rest, limit=limit, revision=revision, is_serializable=is_serializable)
+            total += sum(map(digest_of, page.kvs))
+            if not page.more:
+                return total
+            rest = from_key(page.kvs[-1].key + b"\0")
+            limit = min(2 * limit, _MAX_PAGE_KEYS, limit * _PAGE_BYTES // page.ByteSize() + 1)
+    return None
+
+
+def digest_of(pair: KeyValue) -> int:
+    """Return a hash of a key with its value, lease and revisions."""
+    return int.from_bytes(blake2b(pair.SerializeToString(), digest_size=8).digest())
+
+
+async def fingerprint_at(client: Client, revision: int) -> int:
+    """Return the CRC-32 of a revision's events, or 0 if the cluster doesn't have them."""
+    events = await events_at(client, revision) if revision > 1 else None
+    return zlib.crc32(events or b"")
+
+
+def _other_identity(mark: Mark, cluster_id: int, lineage: Lineage) -> Break | None:
+    if 0 != mark.history_id == lineage.parent_id and mark.revision <= lineage.branch_revision:
+        text = f"the source was restored or recovered at revision {lineage.branch_revision}"
+        return Break(Cause.BRANCHED, text)
+    if cluster_id != mark.cluster_id:
+        text = f"the endpoints belong to cluster {cluster_id:x}, not to {mark.cluster_id:x}"
+        return Break(Cause.OTHER_CLUSTER, text)
+    if mark.history_id not in (0, lineage.id):
+        text = f"the source no longer has history {mark.history_id:016x}: it was recreated or restored"
+        return Break(Cause.OTHER_HISTORY, text)
+    return None
+
+
+async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Break | None:
+    is_same = await compare(mark.revision) if compare else None
+    if is_same is None and mark.fingerprint and (found := await fingerprint_at(source, mark.revision)):
+        is_same = found == mark.fingerprint
+    if is_same is None:
+        text = f"the source's revision {mark.revision} can no longer be compared with the copy's"
+        return Break(Cause.UNPROVEN, f"{text}, so it may have another history")
+    text = f"the source's revision {mark.revision} differs from the copy's: it was recreated or restored"
+    return None if is_same else Break(Cause.DIFFERENT, text)
+
+
+async def _auth_revision(source: Client) -> int:
+    try:
+        return (await source.auth.status()).authRevision
+    except KvClientError as error:
+        if error.code is not StatusCode.UNIMPLEMENTED:  # etcd 3.4
+            raise
+        return 0
