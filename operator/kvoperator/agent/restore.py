@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kvnode.storage.directories import sync_directory
 from kvtools.backup.catalog import Point, time_text
 from kvtools.changes.errors import BackupError
 from kvtools.stores import Key, StoreOptions, unpack
@@ -150,6 +151,7 @@ def _create(data_dir: Path, restore: Callable[[Path], dict[str, object]]) -> dic
         if data_dir.exists():
             data_dir.rmdir()
         staging.rename(data_dir)
+        sync_directory(data_dir.parent)
     except BackupError as error:
         raise AgentError(str(error)) from error
     except (ValueError, SnapshotFileError) as error:
