@@ -106,6 +106,15 @@ class Following:
         """Like ``is_empty``, for clients: it stays true until the batch that attaches a source has ended."""
         return self.is_empty or self.state.phase == FollowState.NONE != self._state.phase
 
+    @property
+    def writer_phase(self) -> FollowState.Phase.ValueType:
+        """The phase, including the changes of the open batch."""
+        return self._state.phase
+
+    def refusal(self) -> ApplyError:
+        """Return the error for a change that only FOLLOW commands may make at present."""
+        return FollowingError()
+
     def check_empty(self) -> None:
         if not self.is_empty:
             raise FollowRefusedError(
