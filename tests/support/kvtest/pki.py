@@ -42,6 +42,10 @@ class Issued:
         )
 
 
+def new_key() -> ec.EllipticCurvePrivateKey:
+    return ec.generate_private_key(ec.SECP256R1())
+
+
 def issue(
     subject: str | x509.Name,
     issuer: Issued | None = None,
@@ -53,7 +57,7 @@ def issue(
     rsa_padding: Any = None,
 ) -> Issued:
     """Return a certificate with exactly these extensions.  Without ``issuer`` it is self-signed."""
-    key = key or ec.generate_private_key(ec.SECP256R1())
+    key = key or new_key()
     name = common_names(subject) if isinstance(subject, str) else subject
     now = datetime.datetime.now(datetime.UTC)
     serial = serial or x509.random_serial_number()
