@@ -1,15 +1,14 @@
 """TLS certificates and keys of the client."""
 
 import asyncio
-import base64
-import codecs
-import contextlib
 import re
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from kvnode.pem import needs_password, plain_certificates, plain_key
 
 if TYPE_CHECKING:
     import grpc
@@ -23,8 +22,6 @@ __all__ = [
     "shown_certificate",
 ]
 
-#: A block starts a line, so one that is commented out doesn't count.
-_BLOCK = re.compile(r"^-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.M | re.S)
 #: A name such as ``etcd-0.etcd``.
 _TWO_LABELS = re.compile(r"[\w-]+(\.[a-z][\w-]*)\.?:\d+", re.I)
 #: How long a server with such a name gets to show whether it has a wildcard certificate.
@@ -154,28 +151,9 @@ def _read(path: Path | str | None, kind: str) -> bytes | None:
     if path is None:
         return None
     content = Path(path).read_bytes()
-    if content.startswith((b"\x30\x81", b"\x30\x82")):  # DER
-        content = ssl.DER_cert_to_PEM_cert(content).replace(" CERTIFICATE-----", f" {kind}-----").encode()
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = content.decode("utf-16" if is_utf16 else "utf-8", "replace").replace("\ufeff", "")
-    if kind == "PRIVATE KEY" and re.search("BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED", text):
+    if kind == "PRIVATE KEY" and needs_password(content):
         raise ValueError(f"the key in {path} needs a password; remove that with `openssl pkey`")
-    found = ""
-    for label, body in _BLOCK.findall(text.replace("----------BEGIN", "-----\n-----BEGIN")):
-        encoded = "".join(word for line in body.splitlines() if ":" not in line for word in line.split())
-        if label.endswith(kind) and encoded:
-            with contextlib.suppress(ValueError):  # like Go, skip a damaged block
-                data = base64.b64decode(encoded, validate=True)
-                name = label if kind == "CERTIFICATE" else _key_label(data)
-                found += ssl.DER_cert_to_PEM_cert(data).replace(" CERTIFICATE-----", f" {name}-----")
+    found = plain_key(content) if kind == "PRIVATE KEY" else b"".join(plain_certificates(content))
     if not found:
         raise ValueError(f"{path} has no {kind.lower()} in PEM format (-----BEGIN {kind}-----)")
-    return found.encode()
-
-
-def _key_label(key: bytes) -> str:
-    """Return the label that fits a key's encoding.  Go ignores the label, so some tools write a wrong one."""
-    head_bytes = 2 + (key[1] & 0x7F if key[1:2] > b"\x7f" else 0)
-    # The type of the field after the version tells the three encodings apart.
-    kind = key[head_bytes + 3 : head_bytes + 4]
-    return {b"\x02": "RSA PRIVATE KEY", b"\x04": "EC PRIVATE KEY"}.get(kind, "PRIVATE KEY")
+    return found

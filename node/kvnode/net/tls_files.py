@@ -1,11 +1,6 @@
-"""Reads certificates, keys and revocation lists, in the forms in which tools and editors save them."""
+"""Reads a member's files of certificates, keys and revocation lists."""
 
-import base64
-import binascii
-import codecs
 import os
-import re
-import ssl
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -13,13 +8,14 @@ from functools import lru_cache
 from pathlib import Path
 from typing import IO
 
+from kvnode import pem
+
 __all__ = [
     "CertificateError",
     "Stamp",
     "as_file",
-    "certificates_in",
     "file_stamp",
-    "keys_in",
+    "has_issued",
     "read_certificates",
     "read_key",
     "read_revoked",
@@ -28,12 +24,6 @@ __all__ = [
 
 #: Time, size and inode of each file; it changes when a file is replaced.
 Stamp = tuple[tuple[int, int, int], ...]
-
-#: A block starts a line, so one that is commented out doesn't count.
-_BLOCK = re.compile(r"^-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.M | re.S)
-_CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE")
-#: DER starts with a sequence, here one that is longer than 127 bytes.
-_DER_STARTS = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x84")
 
 
 class CertificateError(Exception):
@@ -60,20 +50,20 @@ def file_stamp(paths: Iterable[Path | None]) -> Stamp:
 
 def read_certificates(path: Path) -> bytes:
     """Return a file's certificates as plain PEM.  The result is empty if the file has no PEM block."""
-    blocks = list(_blocks(_read(path), "CERTIFICATE"))
-    if blocks and not any(label in _CERTIFICATES for label, _ in blocks):
-        raise CertificateError(f"{path} has a {blocks[0][0]}, but no CERTIFICATE")
-    return b"".join(_pem(label, data) for label, data in blocks if label in _CERTIFICATES and data)
+    content = _read(path)
+    labels = [label for label, _ in pem.blocks(content, "CERTIFICATE")]
+    if labels and set(labels).isdisjoint(pem.CERTIFICATE_LABELS):
+        raise CertificateError(f"{path} has a {labels[0]}, but no CERTIFICATE")
+    return b"".join(pem.plain_certificates(content))
 
 
 def read_key(path: Path) -> bytes:
     """Return a file's first private key as plain PEM."""
     content = _read(path)
-    if b"BEGIN ENCRYPTED PRIVATE KEY" in content or b"Proc-Type: 4,ENCRYPTED" in content:
+    if pem.needs_password(content):
         raise CertificateError(f"the key in {path} needs a password; remove that with `openssl pkey`")
-    for label, data in _blocks(content, "PRIVATE KEY"):
-        if label.endswith("PRIVATE KEY") and data:
-            return _pem(_key_label(data), data)
+    if key := pem.plain_key(content):
+        return key
     raise CertificateError(f"{path} has no private key in PEM format (-----BEGIN PRIVATE KEY-----)")
 
 
@@ -83,7 +73,7 @@ def read_revoked(path: Path) -> dict[int, list[set[str]]]:
     from cryptography import x509
 
     content = _read(path)
-    lists = [data for label, data in _blocks(content, "X509 CRL") if label == "X509 CRL"]
+    lists = [data for label, data in pem.blocks(content, "X509 CRL") if label == "X509 CRL"]
     if len(lists) < content.count(b"-----BEGIN X509 CRL"):
         raise CertificateError(f"{path} is not a certificate revocation list: a PEM block is incomplete")
     revoked: dict[int, list[set[str]]] = {}
@@ -97,24 +87,15 @@ def read_revoked(path: Path) -> dict[int, list[set[str]]]:
     return revoked
 
 
-def certificates_in(content: bytes) -> list[bytes]:
-    """Return the certificates in a file's content, as DER."""
-    return [data for label, data in _blocks(content, "CERTIFICATE") if label in _CERTIFICATES and data]
-
-
-def keys_in(content: bytes) -> list[bytes]:
-    """Return the private keys in a file's content, as DER."""
-    return [data for label, data in _blocks(content, "PRIVATE KEY") if label.endswith("PRIVATE KEY") and data]
-
-
 @lru_cache(maxsize=256)
 def trusts_any(trusted: bytes, others: bytes) -> bool:
     """Return whether a CA in the file content ``others`` is in ``trusted``, or was issued by one there."""
-    ours, theirs = set(certificates_in(trusted)), set(certificates_in(others))
-    return not ours.isdisjoint(theirs) or any(_has_issued(ca, other) for ca in ours for other in theirs)
+    ours, theirs = set(pem.certificates_in(trusted)), set(pem.certificates_in(others))
+    return not ours.isdisjoint(theirs) or any(has_issued(ca, other) for ca in ours for other in theirs)
 
 
-def _has_issued(issuer: bytes, certificate: bytes) -> bool:
+def has_issued(issuer: bytes, certificate: bytes) -> bool:
+    """Return whether ``certificate`` has the name and the signature of ``issuer``.  Both are DER."""
     # Imported here, because the import takes a tenth of a second.
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
     from cryptography.x509 import InvalidVersion, load_der_x509_certificate
@@ -151,32 +132,3 @@ def _read(path: Path) -> bytes:
         return path.read_bytes()
     except OSError as error:
         raise CertificateError(f"cannot read {path}: {error.strerror}") from error
-
-
-def _blocks(content: bytes, der_label: str) -> Iterator[tuple[str, bytes]]:
-    """Yield the label and the data of each PEM block; a damaged one has no data."""
-    if content.startswith(_DER_STARTS):
-        yield der_label, content
-        return
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = content.decode("utf-16" if is_utf16 else "utf-8", "replace").replace("\ufeff", "")
-    text = re.sub(r"(?m)^[ \t]*#.*", "", text)
-    # Files that were joined may lack the line break between them.
-    for label, body in _BLOCK.findall(text.replace("----------BEGIN", "-----\n-----BEGIN")):
-        lines = (line for line in body.splitlines() if ":" not in line)  # without headers
-        try:
-            yield label, base64.b64decode("".join("".join(lines).split()), validate=True)
-        except (binascii.Error, ValueError):
-            yield label, b""
-
-
-def _key_label(key: bytes) -> str:
-    """Return the label that fits a key's encoding.  Go ignores the label, so some tools write a wrong one."""
-    head_bytes = 2 + (key[1] & 0x7F if key[1:2] > b"\x7f" else 0)
-    # The type of the field after the version tells the three encodings apart.
-    kind = key[head_bytes + 3 : head_bytes + 4]
-    return {b"\x02": "RSA PRIVATE KEY", b"\x04": "EC PRIVATE KEY"}.get(kind, "PRIVATE KEY")
-
-
-def _pem(label: str, data: bytes) -> bytes:
-    return ssl.DER_cert_to_PEM_cert(data).replace(" CERTIFICATE-----", f" {label}-----").encode()

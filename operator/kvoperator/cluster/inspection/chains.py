@@ -7,7 +7,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_der_private_key
-from kvnode.net.tls_files import certificates_in, keys_in
+from kvnode.pem import certificates_in, keys_in
 
 __all__ = ["Chain", "chain_to", "decode", "end_s", "has_key_of", "start_s"]
 

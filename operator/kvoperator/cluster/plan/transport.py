@@ -8,10 +8,10 @@ Each step is a rollout, and the next begins when all pods have it:
 The pods tell how far the change has come, so the user can change their mind at any step.
 """
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final
+
+from kvnode.pem import plain_certificates
 
 from kvoperator.manifests.images import is_first_version, node_image
 from kvoperator.manifests.tls import wanted_transport
@@ -22,8 +22,6 @@ from kvoperator.model.tls import DEFAULT_OVERLAP_S, peer_host_name
 from kvoperator.model.transport import ObservedTls, Side, Transport
 
 __all__ = ["next_transport", "present_transports"]
-
-_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.S)
 
 
 def present_transports(observed: Observed) -> list[Transport]:
@@ -136,18 +134,22 @@ def _step(wanted: Side, present: Sequence[Side], tls: ObservedTls, *, keeps_both
     serves_plain = wanted.serves_plain or keeps_both or len(secured) < len(present)
 
     def own(side: Side) -> set[str]:
-        return set(_CERTIFICATE.findall(tls.authorities.get(side.secret or "", "")))
+        return _certificates(tls.authorities.get(side.secret or "", ""))
 
     def trusted(side: Side) -> set[str]:
-        return set(_CERTIFICATE.findall(side.authorities)) or own(side)
+        return _certificates(side.authorities) or own(side)
 
     new = own(wanted)
     others = [one for one in secured if new and own(one) and own(one) != new]
     if not others:
         return replace(wanted, serves_plain=serves_plain)
-    both = "".join(f"{one}\n" for one in sorted(new.union(*map(own, others))))
+    both = "".join(sorted(new.union(*map(own, others))))
     distrusting = [one for one in others if not new <= trusted(one)]
     return replace(distrusting[-1] if distrusting else wanted, serves_plain=serves_plain, authorities=both)
+
+
+def _certificates(bundle: str) -> set[str]:
+    return {one.decode() for one in plain_certificates(bundle.encode())}
 
 
 def _shared_host_name(wanted: Side, present: Sequence[Side], observed: Observed) -> str | None:
