@@ -2,19 +2,29 @@
 
 import os
 import ssl
+from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
 from kvnode.config.settings import TlsConfig
 from kvnode.net import tls_log, tls_openssl
 from kvnode.net.tls import CertificateCheck, CertificateError, ReloadingContext, client_context
 from kvnode.net.tls_stream import TlsStream
 from kvtest.certificate_cases import CASES, HERE, Case, Files, files
-from kvtest.pki import authority, common_names, hosts, issue, revocation_list
+from kvtest.pki import authority, common_names, edited, hosts, issue, key_usage, revocation_list
 
 BY_NAME = {case.name: case for case in CASES}
+#: Without the callbacks, OpenSSL may refuse these; that depends on its version.
+NEED_CALLBACKS = {
+    *("for any usage", "sent CA for any usage", "trusted CA for any usage", "ca as leaf"),
+    *("key only for key_encipherment", "key only for content_commitment"),
+    *("Netscape server", "Netscape client"),
+    *("old and new ca with one name", "ca renewed with another serial", "wrong key identifier"),
+}
 
 
 class End:
@@ -43,7 +53,10 @@ class End:
 
 
 def connect(client: ssl.SSLContext, server: ssl.SSLContext, host: str = "127.0.0.1") -> tuple[End, End]:
-    ends = End(client, host), End(server)
+    return shake_hands((End(client, host), End(server)))
+
+
+def shake_hands(ends: tuple[End, End]) -> tuple[End, End]:
     while any(end.sent for end in ends):
         for sender, receiver in ends, ends[::-1]:
             data, sender.sent = sender.sent, b""
@@ -97,6 +110,18 @@ def _nothing_logged_yet() -> None:
     tls_log._intervals.clear()
 
 
+@pytest.fixture(params=["usual", "hides OpenSSL"])
+def python(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Makes this Python look like one of that kind."""
+    if request.param == "hides OpenSSL":
+        monkeypatch.setitem(tls_openssl._FUNCTIONS, "not_exported", (None,))
+    elif request.param == "not tested":
+        monkeypatch.setattr(tls_openssl, "_TESTED_PYTHONS", ())
+    tls_openssl._library.cache_clear()
+    yield request.param
+    tls_openssl._library.cache_clear()
+
+
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 async def test_a_member_accepts_what_etcd_accepts(
     case: Case, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -116,13 +141,83 @@ async def test_tls_1_2_has_the_same_rules(name: str, tmp_path: Path) -> None:
     assert accepts(BY_NAME[name].make(), tmp_path, ssl.TLSVersion.TLSv1_2) == BY_NAME[name].accepts
 
 
+@pytest.mark.parametrize("case", [case for case in CASES if case.accepts], ids=lambda case: case.name)
+@pytest.mark.parametrize("python", ["hides OpenSSL"], indirect=True)
 async def test_without_the_functions_of_openssl_nothing_more_is_accepted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    python: str, case: Case, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(tls_openssl, "_library", lambda: None)
-    assert accepts(BY_NAME["issuing CA trusted"].make(), tmp_path) == (True, True)
-    for name in "for any usage", "only for mail", "forged issuer":
-        assert accepts(BY_NAME[name].make(), tmp_path) == (False, False)
+    found = accepts(case.make(), tmp_path)
+    assert found == case.accepts or (case.name in NEED_CALLBACKS and all(case.accepts))
+
+
+@pytest.mark.parametrize("python", ["hides OpenSSL", "not tested"], indirect=True)
+async def test_a_member_says_once_that_it_accepts_less(
+    python: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert accepts(BY_NAME["for any usage"].make(), tmp_path) == (False, False)
+    (warning,) = (r for r in caplog.records if "refuses some certificates that etcd accepts" in r.message)
+    assert python in vars(warning)["error"]
+
+
+@pytest.mark.parametrize(("intermediates", "is_accepted"), [(10, True), (11, False)])
+async def test_the_length_of_a_chain_is_limited(
+    python: str, intermediates: int, is_accepted: bool, tmp_path: Path
+) -> None:
+    cas = [authority()]
+    for number in range(intermediates):
+        cas.append(authority(f"CA {number}", cas[-1]))
+    given = files(issue("member", cas[-1], HERE), cas[:1], *cas[1:])
+    assert accepts(given, tmp_path) == (is_accepted, is_accepted)
+
+
+async def test_an_issuer_without_basic_constraints_is_named(
+    python: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    accepts(BY_NAME["trusted issuer without basic constraints"].make(), tmp_path)
+    reason = "it has no basic constraints (subject /CN=issuer)"
+    assert [r.message for r in caplog.records if reason in vars(r).get("error", "")] == [
+        "rejected connection on client endpoint",
+        "failed handshake with peer",
+    ]
+
+
+async def test_an_old_root_without_basic_constraints_may_have_signed_itself_with_sha_1(
+    tmp_path: Path,
+) -> None:
+    root = issue("root", None, key_usage("key_cert_sign"), key=rsa.generate_private_key(65537, 2048))
+    root = edited(root, root, lambda fields: fields, is_sha1=True)
+    assert accepts(files(issue("member", root, HERE), [root]), tmp_path) == (True, True)
+
+
+def offer_session(client: ssl.SSLContext, earlier: End) -> None:
+    session = earlier.stream.get_extra_info("ssl_object").session
+    client.wrap_bio = partial(client.wrap_bio, session=session)
+
+
+async def test_a_client_that_offers_a_session_is_checked_against_the_current_ca(
+    python: str, tmp_path: Path
+) -> None:
+    server = ReloadingContext(config_of(BY_NAME["root trusted"].make(), tmp_path)).context
+    client = other_side(ssl.PROTOCOL_TLS_CLIENT, tmp_path, ssl.TLSVersion.TLSv1_2)
+    kept = []  # OpenSSL forgets the session of a connection that is dropped
+    for _ in range(3):
+        kept.append(connect(client, server))
+        assert all(end.is_open for end in kept[-1])
+        offer_session(client, kept[-1][0])
+    (tmp_path / "ca").write_bytes(authority("another root").pem)
+    assert not connect(client, server)[1].is_open
+
+
+@pytest.mark.parametrize("python", ["hides OpenSSL"], indirect=True)
+async def test_a_session_that_is_resumed_all_the_same_is_refused(python: str, tmp_path: Path) -> None:
+    server = ReloadingContext(config_of(BY_NAME["root trusted"].make(), tmp_path)).context
+    client = other_side(ssl.PROTOCOL_TLS_CLIENT, tmp_path, ssl.TLSVersion.TLSv1_2)
+    accepted_earlier = End(server)
+    first = connect(client, server)
+    offer_session(client, first[0])
+    shake_hands((End(client, "127.0.0.1"), accepted_earlier))
+    assert accepted_earlier.stream.get_extra_info("ssl_object").session_reused
+    assert not accepted_earlier.is_open
 
 
 @pytest.mark.parametrize(
@@ -200,7 +295,6 @@ async def test_allowed_names_may_be_those_of_separate_client_certificates(tmp_pa
         ("not yet valid", "compare the clocks"),
         ("only for mail", "must have clientAuth"),
         ("SHA-1", "SHA-1 and MD5"),
-        ("trusted issuer without basic constraints", "invalid CA certificate (subject /CN=issuer"),
     ],
 )
 async def test_a_refused_certificate_is_logged_on_both_sides(

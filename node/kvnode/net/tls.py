@@ -2,7 +2,7 @@
 
 import logging
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from kvnode.net.tls_files import (
 )
 from kvnode.net.tls_log import warn
 from kvnode.net.tls_names import common_name, describe, is_for, names_of, serves
-from kvnode.net.tls_openssl import verify_like_go
+from kvnode.net.tls_openssl import accept_like_go
 
 __all__ = [
     "CertificateCheck",
@@ -80,8 +80,15 @@ def server_context(config: TlsConfig, protocols: Sequence[str] = ()) -> ssl.SSLC
         CertificateError: A file is missing or invalid, or the key doesn't match the certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _configure(context, config)
+    _configure_server(context, config, protocols)
+    if config.trusted_ca_file is not None:
+        _load_trusted(context, config.trusted_ca_file)
     _load_chain(context, config.cert_file, config.key_file)
+    return context
+
+
+def _configure_server(context: ssl.SSLContext, config: TlsConfig, protocols: Sequence[str]) -> None:
+    _configure(context, config)
     if config.trusted_ca_file is not None:
         # As in etcd, a configured CA makes certificates mandatory, even without --client-cert-auth.
         context.verify_mode = ssl.CERT_OPTIONAL if config.is_certificate_optional else ssl.CERT_REQUIRED
@@ -90,7 +97,6 @@ def server_context(config: TlsConfig, protocols: Sequence[str] = ()) -> ssl.SSLC
         context.num_tickets = 0
     if protocols:
         context.set_alpn_protocols(list(protocols))
-    return context
 
 
 def client_context(config: TlsConfig | None) -> ssl.SSLContext:
@@ -102,10 +108,12 @@ def client_context(config: TlsConfig | None) -> ssl.SSLContext:
     context = DiallingContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     if config is None:
-        verify_like_go(context)
+        _verify_like_go(context)
         context.load_default_certs()
         return context
     _configure(context, config)
+    if config.trusted_ca_file is not None:
+        _load_trusted(context, config.trusted_ca_file)
     if config.is_self_signed:
         context.verify_mode = ssl.CERT_NONE
     elif config.trusted_ca_file is None:
@@ -134,8 +142,14 @@ def _with_any_names(config: TlsConfig) -> TlsConfig:
     return replace(config, allowed_common_names=(), allowed_hostnames=())
 
 
+def _verify_like_go(context: ssl.SSLContext) -> None:
+    # Every certificate in the trusted file ends a chain, not only a root.  `tls_chain` checks that it may.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    accept_like_go(context)
+
+
 def _configure(context: ssl.SSLContext, config: TlsConfig) -> None:
-    verify_like_go(context)
+    _verify_like_go(context)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.minimum_version = _VERSIONS[config.min_version]
     if config.max_version is not None:
@@ -151,8 +165,6 @@ def _configure(context: ssl.SSLContext, config: TlsConfig) -> None:
                 ) from error
         else:
             context.minimum_version = ssl.TLSVersion.TLSv1_3
-    if config.trusted_ca_file is not None:
-        _load_trusted(context, config.trusted_ca_file)
 
 
 def _load_trusted(context: ssl.SSLContext, path: Path) -> None:
@@ -198,6 +210,26 @@ def require_trusted(config: TlsConfig) -> None:
         raise CertificateError(f"the CA file {config.trusted_ca_file} has no certificate in PEM format")
 
 
+class _Entrance(ssl.SSLContext):
+    """The context in which a server's handshakes begin.  OpenSSL keeps their TLS 1.2 sessions here.
+
+    ``tls_chain`` refuses a resumed session that has a certificate, and ``ssl`` can't turn the cache off.  So
+    once a session is cached, new connections get a new context, and their clients make a full handshake.
+    """
+
+    renew: Callable[[], ssl.SSLContext]
+    _successor: ssl.SSLContext | None = None
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        entrance = self._successor or self
+        if self.verify_mode != ssl.CERT_NONE and entrance.session_stats()["number"]:
+            entrance = self._successor = self.renew()
+        connection = ssl.SSLContext.wrap_bio(entrance, *arguments, **options)
+        # A second ClientHello runs this context's callback again, so it must live as long as the connection.
+        vars(connection)["entrance"] = entrance
+        return connection
+
+
 class ReloadingContext:
     """A server's context, which reloads changed files before each handshake.
 
@@ -213,8 +245,14 @@ class ReloadingContext:
         self._stamp = file_stamp(self._files)
         self._current = server_context(config, protocols)
         #: Passed to the server once; each handshake switches to the context that is current then.
-        self.context = server_context(config, protocols)
-        self.context.sni_callback = self._switch
+        self.context = self._new_entrance()
+
+    def _new_entrance(self) -> ssl.SSLContext:
+        entrance = _Entrance(ssl.PROTOCOL_TLS_SERVER)
+        _configure_server(entrance, self._config, self._protocols)
+        entrance.sni_callback = self._switch
+        entrance.renew = self._new_entrance
+        return entrance
 
     def refresh(self) -> None:
         """Reload changed files; existing connections keep their certificates."""

@@ -98,10 +98,18 @@ def has_issued(issuer: bytes, certificate: bytes) -> bool:
     """Return whether ``certificate`` has the name and the signature of ``issuer``.  Both are DER."""
     # Imported here, because the import takes a tenth of a second.
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import padding, rsa
     from cryptography.x509 import InvalidVersion, load_der_x509_certificate
 
     try:
-        load_der_x509_certificate(certificate).verify_directly_issued_by(load_der_x509_certificate(issuer))
+        ca, signed = load_der_x509_certificate(issuer), load_der_x509_certificate(certificate)
+        key, digest = ca.public_key(), signed.signature_hash_algorithm
+        if isinstance(key, rsa.RSAPublicKey) and isinstance(digest, hashes.SHA1):
+            # Old roots are signed like this, which the method below refuses.
+            key.verify(signed.signature, signed.tbs_certificate_bytes, padding.PKCS1v15(), digest)
+            return signed.issuer == ca.subject
+        signed.verify_directly_issued_by(ca)
     except (ValueError, TypeError, InvalidSignature, InvalidVersion, UnsupportedAlgorithm):
         return False
     return True

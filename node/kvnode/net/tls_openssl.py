@@ -1,4 +1,4 @@
-"""Makes OpenSSL accept the same chains as etcd, which uses Go's TLS.  ``ssl`` has no callbacks for that.
+"""Makes OpenSSL also accept the chains that only Go's TLS, and so etcd, accepts.  ``ssl`` can't do that.
 
 OpenSSL still verifies every signature, date and constraint.  Two of its decisions are replaced:
 
@@ -7,11 +7,8 @@ OpenSSL still verifies every signature, date and constraint.  Two of its decisio
 - **Which trusted CA has issued a certificate.**  The signature decides.  OpenSSL goes by key identifiers and
   serial numbers, so it fails after a CA was renewed, or if the old and the new CA have the same name.
 
-One check is added: a trusted certificate that is not a root may issue others only if its basic constraints
-say that it is a CA.  At the end of a chain, OpenSSL also accepts a key usage or Netscape's type instead.
-
-If Python doesn't export OpenSSL's functions, OpenSSL's own rules apply.  The added check and ``_MAX_DEPTH``
-are then missing too, and the session cache stays on.
+This needs a pointer from inside CPython's object, and OpenSSL's functions.  Without them a member accepts
+fewer chains, never more.  So a check that refuses a chain belongs in ``tls_chain``, not here.
 """
 
 import _ssl
@@ -25,7 +22,12 @@ from ctypes import c_char_p, c_int, c_long, c_uint32, c_void_p
 from functools import cache
 from typing import Any
 
-__all__ = ["take_refused", "verified_issuers", "verify_like_go"]
+from kvnode.net.tls_chain import MAX_INTERMEDIATES
+
+__all__ = ["accept_like_go", "take_refused"]
+
+#: Add a version after checking that `PySSLContext` in its Modules/_ssl.c still begins with the SSL_CTX.
+_TESTED_PYTHONS = ("cpython-311", "cpython-312", "cpython-313", "cpython-314")
 
 #: Result and arguments of each function.
 _FUNCTIONS: dict[str, tuple[Any, ...]] = {
@@ -48,27 +50,20 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "X509_check_issued": (c_int, c_void_p, c_void_p),
     "X509_get0_pubkey": (c_void_p, c_void_p),
     "X509_get_extended_key_usage": (c_uint32, c_void_p),
-    "X509_get_extension_flags": (c_uint32, c_void_p),
     "X509_get_issuer_name": (c_void_p, c_void_p),
     "X509_get_subject_name": (c_void_p, c_void_p),
     "X509_verify": (c_int, c_void_p, c_void_p),
 }
 # From OpenSSL's headers.
 _INVALID_PURPOSE = 26
-_INVALID_CA = 79 if ssl.OPENSSL_VERSION_INFO >= (3,) else 24
-_SELF_SIGNED = 0x2000
 _SERVER_AUTH, _CLIENT_AUTH, _ANY_USAGE = 0x1, 0x2, 0x100
 _SET_SESSION_CACHE_MODE = 44
-#: The most intermediate CAs in a chain.  It limits how many callbacks one handshake can cause.
-_MAX_DEPTH = 10
 
 _refused = threading.local()
 
 
-def verify_like_go(context: ssl.SSLContext) -> None:
-    """Change how ``context`` verifies the other side's chain."""
-    # Every certificate in the trusted file ends a chain, not only a root.
-    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+def accept_like_go(context: ssl.SSLContext) -> None:
+    """Let ``context`` accept more chains, if this Python allows it."""
     openssl = _library()
     if openssl is None:
         return
@@ -78,8 +73,8 @@ def verify_like_go(context: ssl.SSLContext) -> None:
     is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
     openssl.X509_STORE_set_verify_cb(store, _VERIFY_CLIENT if is_server else _VERIFY_SERVER)
     openssl.X509_STORE_set_check_issued(store, _HAS_ISSUED)
-    openssl.SSL_CTX_set_verify_depth(pointer, _MAX_DEPTH)
-    # TLS 1.2 can resume a session without a ticket, which would skip the check against the current CAs.
+    # These two only save work: callbacks for a chain that is too long, and new contexts in `tls._Entrance`.
+    openssl.SSL_CTX_set_verify_depth(pointer, MAX_INTERMEDIATES)
     openssl.SSL_CTX_ctrl(pointer, _SET_SESSION_CACHE_MODE, 0, None)
 
 
@@ -88,17 +83,13 @@ def take_refused() -> str:
     return str(vars(_refused).pop("names", ""))
 
 
-def verified_issuers(connection: ssl.SSLObject) -> tuple[tuple[str, Any], ...]:
-    """Return the serial number and the issuer of each CA in the other side's chain."""
-    # The public method needs Python 3.13, and doesn't decode the certificates.
-    chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
-    return tuple((info["serialNumber"], info["issuer"]) for info in (each.get_info() for each in chain[1:]))
-
-
 @cache
 def _library() -> Any:
     """Return the OpenSSL that ``ssl`` uses, or None."""
-    if sys.implementation.name != "cpython":
+    # The flags mark builds whose objects may differ, such as those without the interpreter's lock.
+    python = f"{sys.implementation.cache_tag}{getattr(sys, 'abiflags', '')}"
+    if python not in _TESTED_PYTHONS:
+        _warn(f"kvnode was not tested with {python}")
         return None
     try:
         # PyDLL keeps the interpreter's lock: the calls are short.
@@ -107,30 +98,32 @@ def _library() -> Any:
             function = getattr(library, name)
             function.restype, function.argtypes = result, arguments
     except (OSError, AttributeError) as error:
-        logging.getLogger(__name__).warning(
-            "certificates are checked by OpenSSL's rules, which differ from etcd's: %s", error
-        )
+        _warn(f"this Python hides OpenSSL's functions: {error}")
         return None
     return library
 
 
+def _warn(reason: str) -> None:
+    logging.getLogger(__name__).warning(
+        "this member refuses some certificates that etcd accepts, such as those with an unusual key usage"
+        " or from one of two CAs with the same name",
+        extra={"error": reason},
+    )
+
+
 def _accepts(usage: int, is_valid: int, verification: int) -> bool:
     """Return whether the verification goes on after one of OpenSSL's checks."""
+    if is_valid:
+        return True
     openssl = _library()
     certificate = openssl.X509_STORE_CTX_get_current_cert(verification)
     if not certificate:
-        return bool(is_valid)
-    # X509_check_ca returns 1 if the basic constraints say "CA".
-    lacks_constraints = (
-        openssl.X509_STORE_CTX_get_error_depth(verification) > 0 and openssl.X509_check_ca(certificate) != 1
-    )
-    if is_valid:
-        if not lacks_constraints or openssl.X509_get_extension_flags(certificate) & _SELF_SIGNED:
-            return True
-        openssl.X509_STORE_CTX_set_error(verification, _INVALID_CA)
-    elif (
+        return False
+    is_leaf = openssl.X509_STORE_CTX_get_error_depth(verification) == 0
+    if (
         openssl.X509_STORE_CTX_get_error(verification) == _INVALID_PURPOSE
-        and not lacks_constraints
+        # X509_check_ca returns 1 if the basic constraints say "CA".
+        and (is_leaf or openssl.X509_check_ca(certificate) == 1)
         # Without the extension, all bits are set.
         and openssl.X509_get_extended_key_usage(certificate) & (usage | _ANY_USAGE)
     ):

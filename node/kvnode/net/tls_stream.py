@@ -14,8 +14,9 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.net.tls import DiallingContext
+from kvnode.net.tls_chain import ChainError, checked_issuers
 from kvnode.net.tls_log import explain, log_dial_failure, log_rejected
-from kvnode.net.tls_openssl import take_refused, verified_issuers
+from kvnode.net.tls_openssl import take_refused
 from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
 
 __all__ = ["HANDSHAKE_TIMEOUT_S", "TlsStream", "accepting"]
@@ -164,7 +165,9 @@ class TlsStream:
         try:
             certificate: Any = self._tls.getpeercert()
             if certificate:
-                certificate["issuers"] = verified_issuers(self._tls)
+                certificate["issuers"] = checked_issuers(self._tls)
+        except ChainError as refused:
+            return f"certificate verify failed: {refused}"
         except (ValueError, ssl.SSLError) as error:
             return f"the other side's certificate can't be read: {error}"
         self._certificate = certificate

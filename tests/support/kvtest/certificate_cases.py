@@ -162,6 +162,11 @@ def _chains() -> Iterator[Case]:
     yield Case(
         "trusted issuer without basic constraints", lambda: _no_constraints(may_sign, authority()), NEITHER
     )
+    yield Case(
+        "trusted issuer without basic constraints, named like its CA",
+        lambda: _no_constraints(may_sign, authority("issuer")),
+        NEITHER,
+    )
 
 
 def _leaf_as_issuer() -> Files:

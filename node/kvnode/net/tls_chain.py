@@ -1,0 +1,77 @@
+"""Refuses chains that OpenSSL has verified, but that a member must not accept.
+
+These checks run after each handshake, on every Python.  They don't depend on ``tls_openssl``.
+"""
+
+import ssl
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import Any
+
+from kvnode.net.tls_files import has_issued
+from kvnode.net.tls_names import common_name
+
+__all__ = ["MAX_INTERMEDIATES", "ChainError", "checked_issuers"]
+
+#: The most CAs between a certificate and the trusted one.
+MAX_INTERMEDIATES = 10
+#: The tag of a certificate's extensions, and how the basic constraints begin (RFC 5280 section 4).
+_EXTENSIONS, _BASIC_CONSTRAINTS = 0xA3, bytes.fromhex("0603551d13")
+
+
+class ChainError(Exception):
+    """The message says why the other side's chain is refused."""
+
+
+def checked_issuers(connection: ssl.SSLObject) -> tuple[tuple[str, Any], ...]:
+    """Return the serial number and the issuer of each CA in the other side's chain.
+
+    Raises:
+        ChainError: The chain is refused.
+    """
+    if connection.session_reused:
+        raise ChainError("the session was resumed, so its certificate was not checked against today's CAs")
+    # The public method needs Python 3.13, and doesn't decode the certificates.
+    chain: Sequence[Any] = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+    issuers = [each.get_info() for each in chain[1:]]
+    if len(issuers) > MAX_INTERMEDIATES + 1:
+        raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
+    if issuers and not _may_end_a_chain(chain[-1]):
+        name = common_name(issuers[-1]) or ""
+        raise ChainError(f"invalid CA certificate; it has no basic constraints (subject /CN={name})")
+    return tuple((info["serialNumber"], info["issuer"]) for info in issuers)
+
+
+@lru_cache(maxsize=256)
+def _may_end_a_chain(trusted: Any) -> bool:
+    """Return whether a trusted certificate, which OpenSSL has taken as an issuer, is a CA or a root.
+
+    OpenSSL has checked what its basic constraints say.  If there are none, it goes by the key usage or by
+    Netscape's type, so a trusted client could issue certificates for other names.
+    """
+    der = ssl.PEM_cert_to_DER_cert(trusted.public_bytes())
+    # Version 1 has no extensions, and OpenSSL takes only a root of that version as an issuer.
+    return trusted.get_info()["version"] == 1 or _has_basic_constraints(der) or has_issued(der, der)
+
+
+def _has_basic_constraints(certificate: bytes) -> bool:
+    # Not with `cryptography`, which refuses some CAs that OpenSSL and Go read, and is slow to import.
+    fields = dict(_elements(_unwrap(_unwrap(certificate))))
+    extensions = _elements(_unwrap(fields.get(_EXTENSIONS, b"")))
+    return any(extension.startswith(_BASIC_CONSTRAINTS) for _, extension in extensions)
+
+
+def _unwrap(der: bytes) -> bytes:
+    """Return the content of the first element."""
+    return next((content for _, content in _elements(der)), b"")
+
+
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of consecutive DER elements."""
+    while len(der) >= 2:
+        start, size = 2, der[1]
+        if size & 0x80:
+            start += size & 0x7F
+            size = int.from_bytes(der[2:start])
+        yield der[0], der[start : start + size]
+        der = der[start + size :]
