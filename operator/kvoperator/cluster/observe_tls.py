@@ -2,6 +2,8 @@
 
 import base64
 
+from kvnode.pem import plain_certificates
+
 from kvoperator.clients.kube import SECRETS, KubeReader
 from kvoperator.cluster.plan.transport import present_transports
 from kvoperator.errors import KubeRefusedError
@@ -11,7 +13,7 @@ from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.transport import ObservedTls
 
-__all__ = ["observe_tls"]
+__all__ = ["authorities_in", "observe_tls"]
 
 
 async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -> ObservedTls:
@@ -32,7 +34,12 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
             managed.add(name)
         data = (secret or {}).get("data") or {}
         if all(data.get(key) for key in ("tls.crt", "tls.key", "ca.crt")):
-            authorities[name] = base64.b64decode(data["ca.crt"]).decode("ascii", "ignore").replace("\r", "")
+            authorities[name] = authorities_in(data)
         else:
             missing.add(name)
     return ObservedTls(authorities=authorities, missing=frozenset(missing), managed=frozenset(managed))
+
+
+def authorities_in(data: dict[str, str]) -> str:
+    """The CAs that a member finds in a Secret's data, as plain PEM."""
+    return b"".join(plain_certificates(base64.b64decode(data["ca.crt"]))).decode()
