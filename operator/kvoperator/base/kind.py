@@ -11,6 +11,7 @@ from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import KubeApi, Labels, ResourceType
+from kvoperator.model.auth import AuthStatus
 from kvoperator.model.status import Images
 
 __all__ = ["Guard", "Kind", "Reconciler", "Tools"]
@@ -42,6 +43,8 @@ class Tools:
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time
     ask_archiver: AskArchiver = ask_archiver
+    known_roles: dict[tuple[str, str], tuple[AuthStatus, frozenset[str]]] = field(default_factory=dict)
+    """Each cluster's roles when they were last listed. Listing needs a login, which costs a bcrypt hash."""
 
 
 class Reconciler(Protocol):

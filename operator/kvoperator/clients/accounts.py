@@ -31,6 +31,8 @@ class AccountsApi(Protocol):
         """Whether the user can log in with this password. Authentication must be on."""
         ...
 
+    async def roles(self) -> frozenset[str]: ...
+
     async def roles_of(self, user: str) -> frozenset[str] | None:
         """None if there is no such user."""
         ...
@@ -68,6 +70,9 @@ class _Accounts:
                 return False
             raise
         return True
+
+    async def roles(self) -> frozenset[str]:
+        return frozenset((await self._auth.roles()).roles)
 
     async def roles_of(self, user: str) -> frozenset[str] | None:
         try:

@@ -29,6 +29,7 @@ from kvoperator.clients.kube import (
     SERVICES,
     SNAPSHOTS,
     STATEFUL_SETS,
+    USERS,
     KubeReader,
     Labels,
     Manifest,
@@ -54,6 +55,7 @@ logger = logging.getLogger(__name__)
 _WATCHED: Final[Mapping[ResourceType, Labels]] = {
     CLUSTERS: {},
     SNAPSHOTS: {},
+    USERS: {},
     # All claims, even without the operator's labels: a pod uses the one with the right name.
     CLAIMS: {},
     # All policies: those of other programs decide whether a cluster may have one.

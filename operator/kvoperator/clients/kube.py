@@ -41,6 +41,7 @@ __all__ = [
     "SERVICE_ACCOUNTS",
     "SNAPSHOTS",
     "STATEFUL_SETS",
+    "USERS",
     "KubeApi",
     "KubeClient",
     "KubeReader",
@@ -104,6 +105,7 @@ class ResourceType:
 
 CLUSTERS: Final = ResourceType(API_VERSION, "kvclusters", "KVCluster")
 SNAPSHOTS: Final = ResourceType(API_VERSION, "kvsnapshots", "KVSnapshot")
+USERS: Final = ResourceType(API_VERSION, "kvusers", "KVUser")
 STATEFUL_SETS: Final = ResourceType("apps/v1", "statefulsets", "StatefulSet")
 PODS: Final = ResourceType("v1", "pods", "Pod")
 CLAIMS: Final = ResourceType("v1", "persistentvolumeclaims", "PersistentVolumeClaim")

@@ -3,7 +3,7 @@
 from typing import Final
 
 from kvoperator.base.kind import Kind
-from kvoperator.clients.kube import CLUSTERS, NETWORK_POLICIES
+from kvoperator.clients.kube import CLUSTERS, NETWORK_POLICIES, USERS
 from kvoperator.cluster.lanes.table import all_lanes
 from kvoperator.cluster.reconcile import ClusterReconciler
 from kvoperator.model.names import LABEL_CLUSTER
@@ -15,7 +15,7 @@ KIND: Final = Kind(
     make_reconciler=ClusterReconciler,
     label=LABEL_CLUSTER,
     watched={resource: labels for lane in all_lanes().values() for resource, labels in lane.watched.items()},
-    # A cluster's own policy may have to go, because it would override a new one.
-    shared=(NETWORK_POLICIES,),
+    # A cluster's own policy may have to go, because it would override a new one. So may a KVUser's account.
+    shared=(NETWORK_POLICIES, USERS),
     spread_s=0.5,
 )

@@ -74,6 +74,7 @@ class ClusterReconciler:
             cluster = await tools.cache.get(CLUSTERS, namespace, name)
             if cluster is None:
                 tools.metrics.forget(namespace, name)
+                tools.known_roles.pop((namespace, name), None)
                 self._memories.pop((namespace, name), None)
                 return None
             memory, uid = self._memories.get((namespace, name)), cluster["metadata"]["uid"]

@@ -3,8 +3,7 @@
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 
-from kvclient.tokens import Credentials
-
+from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import CLUSTERS, SECRETS, Manifest
@@ -18,8 +17,8 @@ from kvoperator.model.follow import is_following
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
 from kvoperator.model.status import parse_previous_status
+from kvoperator.model.users import Identity
 from kvoperator.user.plan import Account, Accounts
-from kvoperator.user.spec import Identity
 from kvoperator.user.status import BlockedError, UserReason
 
 __all__ = ["UserCluster", "find_cluster", "read_accounts"]
@@ -30,9 +29,11 @@ class UserCluster:
     name: str
     namespace: str
     spec: ClusterSpec
-    cluster_id: int
+    cluster_id: int | None
     ordinals: tuple[int, ...]
     """The voters that were ready at the last look."""
+    obstacle: str
+    """Why its users can't be changed now; empty if they can."""
 
     @property
     def service_url(self) -> str:
@@ -61,21 +62,13 @@ class UserCluster:
     async def accounts(
         self, tools: Tools, *, logs_in: bool = True
     ) -> AbstractAsyncContextManager[AccountsApi]:
-        members = await tools.connect(self.namespace, replace(self.spec, auth_secret=None))
-        credentials = None
-        if logs_in and self.spec.auth_secret is not None:
-            content = content_of(await tools.kube.get(SECRETS, self.namespace, self.spec.auth_secret))
-            user, password = (
-                content.get(key, b"").decode(errors="replace") for key in ("username", "password")
-            )
-            credentials = Credentials(user, password)
         has_tls = self.spec.has_tls
         urls = [names.client_url(self.name, self.namespace, one, has_tls=has_tls) for one in self.ordinals]
-        return members.accounts(urls, credentials)
+        return await open_accounts(tools, self.namespace, self.spec, urls, logs_in=logs_in)
 
 
 async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
-    """The cluster of this name in the KVUser's own namespace. Raises BlockedError if it can't be asked."""
+    """The cluster of this name in the KVUser's own namespace. Raises BlockedError if there is none."""
     cluster = await tools.cache.get(CLUSTERS, namespace, name)
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         raise BlockedError(UserReason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
@@ -88,15 +81,16 @@ async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
     cluster_id = before.cluster_id
     ready = (one["name"] for one in status.get("members") or () if one.get("ready"))
     ordinals = tuple(ordinal for pod in ready if (ordinal := names.ordinal_of(name, pod)) is not None)
+    obstacle = ""
     if spec.is_paused or spec.is_hibernated:
-        state = "paused" if spec.is_paused else "hibernated"
-        raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} is {state}")
-    if is_following(spec.follow, before):
-        message = f"KVCluster {name} has the users of its source until it is promoted"
-        raise BlockedError(UserReason.CLUSTER_NOT_READY, message)
-    if cluster_id is None or not ordinals:
-        raise BlockedError(UserReason.CLUSTER_NOT_READY, f"KVCluster {name} has no ready member")
-    return UserCluster(name=name, namespace=namespace, spec=spec, cluster_id=cluster_id, ordinals=ordinals)
+        obstacle = "is paused" if spec.is_paused else "is hibernated"
+    elif is_following(spec.follow, before):
+        obstacle = "has the users of its source until it is promoted"
+    elif cluster_id is None or not ordinals:
+        obstacle = "has no ready member"
+    return UserCluster(
+        name=name, namespace=namespace, spec=spec, cluster_id=cluster_id, ordinals=ordinals, obstacle=obstacle
+    )
 
 
 async def _present_spec(tools: Tools, cluster: Manifest) -> ClusterSpec:

@@ -3,10 +3,9 @@
 from typing import Final
 
 from kvoperator.base.kind import Kind
-from kvoperator.clients.kube import CLUSTERS, SERVICES
+from kvoperator.clients.kube import CLUSTERS, SERVICES, USERS
+from kvoperator.model.users import LABEL_USER
 from kvoperator.user.reconcile import UserReconciler
-from kvoperator.user.secret import LABEL_USER
-from kvoperator.user.status import USERS
 
 __all__ = ["KIND"]
 

@@ -9,9 +9,9 @@ has started in the meantime may have its name in an environment variable.
 from dataclasses import dataclass
 
 from kvoperator.model import auth
-from kvoperator.user.spec import Identity, UserSpec
+from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "is_foreign", "plan_accounts", "plan_removal"]
+__all__ = ["Account", "Accounts", "is_foreign", "plan_accounts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +36,13 @@ def is_foreign(found: Accounts, *, was_created: bool) -> bool:
 
 
 def plan_accounts(
-    spec: UserSpec, found: Accounts, password: str | None, *, keeps_old_password: bool
+    spec: UserSpec, found: Accounts, password: str | None, *, keeps_old_password: bool, is_takeover: bool
 ) -> list[auth.AuthChange]:
-    """The changes, in the order in which to make them."""
+    """The changes, in the order in which to make them.
+
+    With ``is_takeover``, the users are those of an earlier KVUser of this name. They are made anew unless
+    they have the right password: no other change takes a password away, or gives a user its first one.
+    """
     identity, present = spec.identity, found.permissions or {}
     role = identity.role
     changes: list[auth.AuthChange] = [auth.AddRole(role)] if found.permissions is None else []
@@ -54,6 +58,9 @@ def plan_accounts(
         users[identity.stand_in] = found.stand_in
     for name, account in users.items():
         is_kept = keeps_old_password and name == identity.user
+        if is_takeover and account is not None and not account.has_password:
+            changes.append(auth.DeleteUser(name))
+            account = None
         if account is None:
             changes.append(auth.AddUser(name, password))
         elif password is not None and not account.has_password and not is_kept:
@@ -63,10 +70,3 @@ def plan_accounts(
             changes.append(auth.GrantRole(name, role))
         changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
     return changes
-
-
-def plan_removal(identity: Identity, found: Accounts) -> list[auth.AuthChange]:
-    """The role goes last: it shows that the users are the operator's."""
-    users = {identity.user: found.user, identity.stand_in: found.stand_in}
-    changes: list[auth.AuthChange] = [auth.DeleteUser(name) for name, one in users.items() if one is not None]
-    return changes if found.permissions is None else [*changes, auth.DeleteRole(identity.role)]

@@ -9,11 +9,11 @@ from typing import Final
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
+from kvoperator.model.users import LABEL_USER
 from kvoperator.user.spec import DEFAULT_KEYS, UserSpec
 
-__all__ = ["LABEL_USER", "Notes", "digest_of", "is_own", "notes_of", "user_secret", "values_of"]
+__all__ = ["Notes", "digest_of", "is_own", "notes_of", "user_secret", "values_of"]
 
-LABEL_USER: Final = f"{names.GROUP}/user"
 _ANNOTATION: Final = f"{names.GROUP}/notes"
 _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "ETCDCTL_KEY": "privateKey"}
 

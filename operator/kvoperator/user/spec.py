@@ -1,14 +1,14 @@
 """`KVUser.spec`, parsed and checked. The rules in the CRD refuse the same errors when it is applied."""
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvoperator.model.auth import ROOT, Access, Permissions
+from kvoperator.model.auth import Access, Permissions
 from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.users import Identity, identity_of
 
-__all__ = ["DEFAULT_KEYS", "Identity", "UserSpec", "identity_of", "parse_user_spec"]
+__all__ = ["DEFAULT_KEYS", "UserSpec", "parse_user_spec"]
 
 DEFAULT_KEYS: Final = {
     "endpoints": "endpoints",
@@ -19,25 +19,8 @@ DEFAULT_KEYS: Final = {
     "privateKey": "tls.key",
 }
 _ACCESS: Final[dict[str, Access]] = {"Read": "read", "Write": "write", "ReadWrite": "readwrite"}
-_USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
-"""At most 64 characters, the limit of a certificate's common name."""
 _DEFAULT_GRACE_S: Final = 150
 """The kubelet updates a mounted Secret within 90 s, or two minutes if it doesn't watch Secrets."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
-    """The names in the cluster. They never change."""
-
-    cluster: str
-    user: str
-    role: str
-    """It also marks the user as the operator's, who creates it only while the user's name is free."""
-
-    @property
-    def stand_in(self) -> str:
-        """A second user with the same role, which has a new password before the first one gets it."""
-        return f"{self.user}+next"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,18 +35,6 @@ class UserSpec:
     secret_name: str
     keys: Mapping[str, str]
     mount_path: str
-
-
-def identity_of(name: str, spec: Mapping[str, object]) -> Identity:
-    reader = Reader(spec, "spec")
-    user = reader.text("username") or name
-    if user == ROOT or not _USERNAME.fullmatch(user):
-        bound = "a name other than root, of at most 64 letters, digits and the characters _.@-"
-        raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, bound)
-    reference = reader.section("clusterRef")
-    cluster = reference.required_text("name")
-    reference.refuse_others()
-    return Identity(cluster=cluster, user=user, role=f"kvuser:{name}" + ("" if user == name else f":{user}"))
 
 
 def parse_user_spec(name: str, spec: Mapping[str, object]) -> UserSpec:

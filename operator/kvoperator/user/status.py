@@ -6,14 +6,11 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import Manifest, ResourceType
+from kvoperator.clients.kube import USERS, Manifest
 from kvoperator.model.conditions import ConditionType, condition, merge_conditions, parse_conditions
-from kvoperator.model.names import API_VERSION
 from kvoperator.model.status import to_timestamp
 
-__all__ = ["USERS", "BlockedError", "UserReason", "write_status"]
-
-USERS: Final = ResourceType(API_VERSION, "kvusers", "KVUser")
+__all__ = ["BlockedError", "UserReason", "write_status"]
 
 
 class UserReason(StrEnum):

@@ -58,16 +58,30 @@ class Sync:
         notes = replace(notes_of(live), keys=spec.keys)
         is_due = notes.pending and tools.clock() >= notes.pending_until_s
         if is_due or self.checked != self._state(status, password, notes):
+            knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
-                notes = await self._sync_accounts(accounts, status, password, notes, tls.names_user)
+                notes = await self._sync_accounts(
+                    accounts, status, password, notes, has_certificate=tls.names_user, knows_login=knows_login
+                )
         name = spec.identity.stand_in if notes.pending else spec.identity.user
         values = {"endpoints": cluster.service_url.encode(), "username": name.encode(), **tls.values}
         if password is not None:
             values["password"] = password.encode()
-        if (secret := user_secret(self.user, spec, values, notes, live)) != live:
-            await tools.guard.confirm()
-            secret = await write_secret(tools, secret)
-        await self._report(secret, status, notes, tls.problem)
+        await self._report(await self._write(values, notes, live), status, notes, tls.problem)
+
+    async def renew_certificate(self) -> None:
+        """Keep the certificate valid while no member answers, so that it works as soon as one does."""
+        live = await self.tools.kube.get(SECRETS, self.cluster.namespace, self.spec.secret_name)
+        before = values_of(live, self.spec)
+        if live is not None and is_own(live, self.user) and before.keys() >= {"endpoints", "username"}:
+            tls = await user_tls(self.tools, self.cluster, self.spec, before)
+            await self._write({**before, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live)
+
+    async def _write(self, values: dict[str, bytes], notes: Notes, live: Manifest | None) -> Manifest:
+        if (secret := user_secret(self.user, self.spec, values, notes, live)) == live:
+            return secret
+        await self.tools.guard.confirm()
+        return await write_secret(self.tools, secret)
 
     async def _auth_status(self) -> AuthStatus:
         cluster, tools = self.cluster, self.tools
@@ -102,7 +116,9 @@ class Sync:
         status: AuthStatus,
         password: str | None,
         notes: Notes,
+        *,
         has_certificate: bool,
+        knows_login: bool,
     ) -> Notes:
         """Make the changes that the cluster needs. Return the new notes."""
         identity, digest, now_s = self.spec.identity, digest_of(self.user, password), self.tools.clock()
@@ -139,7 +155,13 @@ class Sync:
             )
         until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
         keeps_old = is_new and not has_certificate and now_s < until_s
-        changes = plan_accounts(self.spec, found, password, keeps_old_password=keeps_old)
+        changes = plan_accounts(
+            self.spec,
+            found,
+            password,
+            keeps_old_password=keeps_old,
+            is_takeover=not was_created and not knows_login,
+        )
         if changes:
             await self.tools.guard.confirm()
         for change in changes:

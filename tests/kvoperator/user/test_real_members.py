@@ -10,8 +10,8 @@ from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError, PermissionDeniedError
 from kvclient.tokens import Credentials
 from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.kube import USERS
 from kvoperator.clients.member import MemberClient
-from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
 from kvtest.operator.mistakes import turns
 from kvtest.operator.world import NAMESPACE, World

@@ -84,3 +84,14 @@ async def test_with_own_secrets_the_certificate_is_copied() -> None:
     assert "password" not in read_secret(world, "shop")
     reasons = [user_condition(world, name)["reason"] for name in ("shop", "bare", "spy")]
     assert reasons == ["AllGood", "CertificateMissing", "SpecInvalid"]
+
+
+async def test_the_certificate_stays_valid_during_hibernation() -> None:
+    world = await settled(1, tls={"managed": True}, auth={"managed": True})
+    add_user(world)
+    await turns(world, 1)
+    password = read_secret(world, "shop")["password"]
+    world.change_spec({"hibernated": True})
+    for _ in range(12):
+        await turns(world, 1, seconds=10 * 86400)
+        assert check_certificate(world)["password"] == password

@@ -3,12 +3,11 @@
 from typing import Any
 
 import pytest
-from kvoperator.clients.kube import CLUSTERS, SECRETS, SERVICES, SNAPSHOTS
+from kvoperator.clients.kube import SECRETS, SERVICES, SNAPSHOTS, USERS
 from kvoperator.errors import MemberError
 from kvoperator.model import auth
-from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
-from kvtest.operator.mistakes import pod_uids, settled, the_cluster, turns
+from kvtest.operator.mistakes import pod_uids, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 MANAGED = {"auth": {"managed": True}}
@@ -261,23 +260,3 @@ async def test_deletion_removes_the_user_its_stand_in_and_its_role(world: World)
     await turns(world, 1)
     assert world.kube.find(USERS, NAMESPACE, "shop") is None
     assert (world.accounts.passwords.keys(), world.accounts.permissions) == ({"root"}, {})
-
-
-@pytest.mark.parametrize("gone", ["cluster", "secrets"])
-async def test_deletion_ends_if_the_namespace_takes_other_things_first(world: World, gone: str) -> None:
-    if gone == "cluster":
-        world.kube.remove(CLUSTERS, the_cluster(world))
-    else:
-        world.forbidden["create", "secrets"] = 403
-        for secret in list(world.kube.all(SECRETS, NAMESPACE)):
-            world.kube.remove(SECRETS, secret)
-    delete(world, USERS, "shop")
-    await turns(world, 1 if gone == "cluster" else 3, seconds=31)
-    assert world.kube.find(USERS, NAMESPACE, "shop") is None
-
-
-async def test_without_its_cluster_a_user_needs_no_operator_to_be_deleted(world: World) -> None:
-    world.kube.remove(CLUSTERS, the_cluster(world))
-    await turns(world, 1)
-    delete(world, USERS, "shop")
-    assert world.kube.find(USERS, NAMESPACE, "shop") is None

@@ -15,6 +15,7 @@ from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ExitCode, ObservedPod
 from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.status import from_timestamp
+from kvoperator.model.users import UsersCondition
 
 __all__ = ["Cause", "with_cause"]
 
@@ -38,7 +39,7 @@ class Cause(StrEnum):
     VOLUME_PENDING = "VolumePending"
 
 
-_WARNINGS: Final = frozenset({*CertificateCondition, BACKUP_CONDITION})
+_WARNINGS: Final = frozenset({*CertificateCondition, *UsersCondition, BACKUP_CONDITION})
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
 _ISSUERS: Final = ("CertificatesIssued", "IssuerReady")
 """These conditions say why a certificate that can't work is not replaced."""

@@ -6,11 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from kvclient.tokens import Credentials
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import CLUSTERS, SECRETS, Manifest
+from kvoperator.clients.kube import CLUSTERS, SECRETS, USERS, Manifest
 from kvoperator.errors import MemberError
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.model import auth
-from kvoperator.user.status import USERS
 
 if TYPE_CHECKING:
     from kvtest.operator.world import World
@@ -38,6 +37,8 @@ class Accounts:
         self.roles: dict[str, set[str]] = {}
         """The roles of each user."""
         self.permissions: dict[str, dict[tuple[bytes, bytes], auth.Access]] = {}
+        self.people: dict[str, str] = {}
+        """The users that were made by hand, and their passwords."""
 
     def accepts(self, user: str, password: str) -> bool:
         return self.passwords.get(user) == password
@@ -106,6 +107,9 @@ class _Session:
 
     async def accepts(self, user: str, password: str) -> bool:
         return self._state(needs_root=False).accepts(user, password)
+
+    async def roles(self) -> frozenset[str]:
+        return frozenset(self._state().permissions)
 
     async def roles_of(self, user: str) -> frozenset[str] | None:
         roles = self._state().roles.get(user)
@@ -177,4 +181,10 @@ def unmet_promise(world: "World") -> str:
             return f"{user} has the wrong permissions"
         if user_condition(world, user).get("status") != "True":
             return f"KVUser {user} is not ready: {user_condition(world, user)}"
+    allowed = {"root", *accounts.people}
+    allowed.update(name for user in users for name in (user, f"{user}+next", f"kvuser:{user}"))
+    if left := {*accounts.roles, *accounts.permissions} - allowed:
+        return f"{sorted(left)} have no KVUser"
+    if not accounts.people.items() <= accounts.passwords.items():
+        return "a user that a person made has been changed"
     return "" if accounts.is_enabled else "authentication is off"

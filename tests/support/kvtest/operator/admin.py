@@ -13,6 +13,7 @@ import logging
 import re
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
+from copy import deepcopy
 from typing import Any, Final
 
 from kvoperator.clients.kube import (
@@ -25,12 +26,12 @@ from kvoperator.clients.kube import (
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
+    USERS,
     Manifest,
     ResourceType,
 )
 from kvoperator.model import auth, names
-from kvoperator.user.status import USERS
-from kvtest.operator.accounts import add_user, set_secret, unmet_promise
+from kvtest.operator.accounts import Accounts, add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOW, FOLLOWER
@@ -50,6 +51,7 @@ class Administrator:
         self.world = world
         self.random = world.random
         self._old_status: dict[str, Any] | None = None
+        self._old_accounts: Accounts | None = None
 
     def act(self, name: str = "") -> None:
         """Make one change, by default a random one."""
@@ -339,6 +341,29 @@ class Administrator:
         world.kube.mark_deleted(USERS, user)
         return f"deletes KVUser {name}"
 
+    def _restore_accounts(self) -> str:
+        """Bring back deleted users and roles, as a restore to an earlier time does."""
+        accounts = self.world.accounts
+        old, self._old_accounts = self._old_accounts, deepcopy(accounts)
+        if old is None:
+            return ""
+        accounts.passwords = old.passwords | accounts.passwords
+        accounts.roles = old.roles | accounts.roles
+        accounts.permissions = old.permissions | accounts.permissions
+        accounts.revision += 1
+        return f"restores the users {sorted(old.roles)}"
+
+    def _add_person(self) -> str:
+        """Make a user by hand, who borrows the roles of the KVUsers."""
+        accounts = self.world.accounts
+        if not accounts.is_enabled or accounts.people:
+            return ""
+        accounts.change(auth.AddUser("alice", "hers"))
+        accounts.people["alice"] = "hers"
+        for role in accounts.permissions:
+            accounts.change(auth.GrantRole("alice", role))
+        return "etcdctl user add alice"
+
     def _change_secret(self) -> str:
         """Change a password, or delete a Secret. One copy of root's present password must remain."""
         world, name = self.world, self.random.choice(["demo-root", "shop", "mail"])
@@ -429,6 +454,8 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "add a member": Administrator._add_member,
     "replace a member in the wrong order": Administrator._replace_in_wrong_order,
     "change users": Administrator._change_users,
+    "restore deleted users": Administrator._restore_accounts,
+    "add a user by hand": Administrator._add_person,
     "change a password": Administrator._change_secret,
     "change TLS": lambda administrator: change_tls(administrator.world),
     "change backups": Administrator._change_backups,
@@ -446,8 +473,14 @@ async def spend_day(seed: int, steps: int = 300) -> None:
     Raises:
         InvariantError: a rule was broken, or the cluster neither recovers nor says how to help it.
     """
-    specs: dict[int, dict[str, Any]] = {1: {"readers": 2}, 3: {"follow": dict(FOLLOW)}}
+    specs: dict[int, dict[str, Any]] = {
+        0: {"auth": {"managed": True}},
+        1: {"readers": 2},
+        3: {"follow": dict(FOLLOW)},
+    }
     world = World(seed, replicas=3, spec=specs.get(seed % 4))
+    if seed % 4 == 0:
+        add_user(world, passwordGracePeriodSeconds=20)
     try:
         await _spend_day(world, steps)
     except (InvariantError, AssertionError) as error:
@@ -464,6 +497,8 @@ async def _spend_day(world: World, steps: int) -> None:
         await world.step()
         if world.random.random() < share:
             administrator.act()
+        if world.accounts.is_enabled and world.random.random() < 0.05:
+            administrator.act(world.random.choice(["change users", "change users", "restore deleted users"]))
         if world.random.random() < 0.02:
             world.break_something()
         if world.random.random() < 0.01:

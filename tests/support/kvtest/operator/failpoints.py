@@ -30,12 +30,12 @@ from kvoperator.clients.kube import (
     PODS,
     SNAPSHOTS,
     STATEFUL_SETS,
+    USERS,
     Manifest,
 )
 from kvoperator.errors import KubeError, KubeUnavailableError, MemberError
 from kvoperator.model import names
 from kvoperator.snapshot.reconcile import SnapshotReconciler
-from kvoperator.user.status import USERS
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.copies import become_copy

@@ -31,6 +31,7 @@ from kvoperator.clients.kube import (
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
+    USERS,
     Manifest,
     ResourceType,
 )
@@ -53,7 +54,6 @@ from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, to_timestamp
 from kvoperator.user.reconcile import UserReconciler
-from kvoperator.user.status import USERS
 from kvtest.operator.accounts import Accounts, simulated_accounts
 from kvtest.operator.archiver import WORKLOAD, SimulatedArchiver
 from kvtest.operator.fake_kube import FakeKube
@@ -224,7 +224,6 @@ class World:
             return self.archiver.report(self)
 
         watched = {type_: labels for lane in all_lanes().values() for type_, labels in lane.watched.items()}
-        watched[USERS] = {}
         self.cache = Cache(self.kube, watched=watched, on_change=self.object_changed, clock=self.clock)
         self.reconciler = ClusterReconciler(
             Tools(

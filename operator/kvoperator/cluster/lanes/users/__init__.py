@@ -1,0 +1,1 @@
+"""The lane that removes the accounts whose KVUsers are gone."""

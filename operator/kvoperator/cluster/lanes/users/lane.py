@@ -1,0 +1,88 @@
+"""The entry of this lane in the table: it lists the roles and the KVUsers, and removes accounts."""
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Final
+
+from kvoperator.base.accounts import open_accounts
+from kvoperator.base.kind import Tools
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import USERS, KubeReader
+from kvoperator.cluster.act import healthy_endpoints
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.lanes.users import plan
+from kvoperator.cluster.metadata import is_deleted
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import KubeConflictError, MemberError
+from kvoperator.model.follow import awaits_fill
+from kvoperator.model.reading import SpecError
+from kvoperator.model.users import Identity, UsersCondition, identity_of
+
+__all__ = ["LANE"]
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[plan.RemoveAccounts]:
+    spec, observed = context.spec, context.observed
+    key = observed.namespace, observed.name
+    if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
+        # The members may come back with other data, in which the same revision has other roles.
+        tools.known_roles.pop(key, None)
+        return Proposal()
+    kvusers = await _kvusers(tools.cache, observed.namespace)
+    has_users = key in tools.known_roles or any(one.cluster == observed.name for one in kvusers)
+    if not (has_users or spec.auth_secret or spec.has_tls):
+        return Proposal()  # the members have let the operator in without a login, so accounts mean nothing
+    try:
+        return plan.plan_users(context, await _roles(context, tools), kvusers)
+    except MemberError as error:
+        return plan.plan_unchecked(context, str(error))
+
+
+async def _kvusers(kube: KubeReader, namespace: str) -> set[Identity]:
+    found = set()
+    for user in await kube.list(USERS, namespace):
+        if not is_deleted(user):
+            with suppress(SpecError):  # these fields can't change, so it has never had an account
+                found.add(identity_of(user["metadata"]["name"], user.get("spec") or {}))
+    return found
+
+
+async def _accounts(
+    context: Context, tools: Tools, *, logs_in: bool = True
+) -> AbstractAsyncContextManager[AccountsApi]:
+    endpoints = healthy_endpoints(context)
+    return await open_accounts(tools, context.observed.namespace, context.spec, endpoints, logs_in=logs_in)
+
+
+async def _roles(context: Context, tools: Tools) -> frozenset[str]:
+    key = context.observed.namespace, context.observed.name
+    if known := tools.known_roles.get(key):
+        with suppress(MemberError):
+            async with await _accounts(context, tools, logs_in=False) as accounts:
+                if await accounts.status() == known[0]:
+                    return known[1]
+    async with await _accounts(context, tools) as accounts:
+        known = tools.known_roles[key] = await accounts.status(), await accounts.roles()
+    return known[1]
+
+
+async def _act(action: plan.RemoveAccounts, context: Context, tools: Tools) -> Sequence[Event]:
+    kvusers = await _kvusers(tools.kube, context.observed.namespace)
+    if not all(plan.is_orphan(one, kvusers) for one in action.accounts):
+        raise KubeConflictError("a KVUser has just been created", code=409)
+    async with await _accounts(context, tools) as accounts:
+        for one in action.accounts:
+            users = {name: await accounts.roles_of(name) for name in (one.user, one.stand_in)}
+            for change in plan.plan_removal(one.role, users):
+                await accounts.change(change)
+    return [
+        Event(reason="UserRemoved", message=f"{one.user} has lost the access of {one.role}: it has no KVUser")
+        for one in action.accounts
+    ]
+
+
+LANE: Final[Lane[plan.RemoveAccounts]] = Lane(
+    propose_live=_propose, act=_act, conditions=tuple(UsersCondition)
+)
