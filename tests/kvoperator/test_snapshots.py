@@ -1,12 +1,14 @@
 """The reconciler of KVSnapshots. The tests play the Job controller and the agent."""
 
 import json
+import shlex
 from typing import Any
 
 import pytest
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS
 from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
+from kvoperator.model.consent import ALLOW_SNAPSHOTS, ConsentPolicy
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.world import AlwaysLeading
@@ -20,12 +22,14 @@ class Stage:
     def __init__(self, *, target: dict[str, Any] | None = None, cluster: str = "demo", **spec: Any) -> None:
         self.now_s = 1_700_000_000.0
         self.kube = FakeKube(lambda: self.now_s)
+        self.consent = ConsentPolicy()
         self.reconciler = SnapshotReconciler(
             cache=self.kube,
             kube=self.kube,
             events=EventRecorder(self.kube, "test"),
             guard=AlwaysLeading(),
             agent_image="operator:1",
+            consent=lambda: self.consent,
             clock=lambda: self.now_s,
         )
         self.kube.put(
@@ -43,13 +47,17 @@ class Stage:
             },
         )
 
-    def add_cluster(self, *, available: str = "True", **spec: Any) -> None:
+    def add_cluster(self, *, available: str = "True", allowed: str = "*", **spec: Any) -> None:
         self.kube.put(
             CLUSTERS,
             {
                 "apiVersion": CLUSTERS.api_version,
                 "kind": CLUSTERS.kind,
-                "metadata": {"name": "demo", "namespace": NAMESPACE},
+                "metadata": {
+                    "name": "demo",
+                    "namespace": NAMESPACE,
+                    "annotations": {ALLOW_SNAPSHOTS: allowed},
+                },
                 "spec": {"replicas": 3, **spec},
                 "status": {
                     "clusterID": "c0ffee",
@@ -418,3 +426,24 @@ async def test_the_pod_takes_an_account_resources_labels_and_annotations() -> No
     assert pod["metadata"]["labels"].items() >= {("team", "a"), ("kvcluster.dev/snapshot", NAME)}
     assert pod["metadata"]["annotations"] == metadata["annotations"]
     assert (pod["spec"]["serviceAccountName"], pod["spec"]["containers"][0]["resources"]) == ("b", resources)
+
+
+async def test_a_snapshot_waits_for_the_advised_consent() -> None:
+    stage = Stage(podTemplate={"spec": {"serviceAccountName": "cloud"}})
+    stage.add_cluster(allowed="pvc://other")
+    await stage.run()
+    assert (stage.status()["phase"], stage.jobs()) == ("Pending", [])
+    name, _, value = shlex.split(stage.status()["message"].partition("kubectl")[2])[-1].partition("=")
+    assert (name, value) == (ALLOW_SNAPSHOTS, "pvc://other,pvc://backups,serviceaccount/cloud")
+    stage.add_cluster(allowed=value)
+    await stage.run()
+    assert len(stage.jobs()) == 1
+
+
+async def test_an_upgraded_installation_takes_the_snapshot_and_warns() -> None:
+    stage = Stage()
+    stage.consent = ConsentPolicy(is_enforced=False)
+    stage.add_cluster(allowed="")
+    await stage.run()
+    assert len(stage.jobs()) == 1
+    assert "consent.mode" in dict(stage.events())["NoConsent"]

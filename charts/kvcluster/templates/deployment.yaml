@@ -55,6 +55,12 @@ spec:
               value: {{ .Values.logLevel }}
             - name: KVOPERATOR_LOG_FORMAT
               value: {{ .Values.logFormat }}
+            {{- with .Values.consent }}
+            - name: KVOPERATOR_CONSENT
+              value: {{ .mode | default "Auto" }}
+            - name: KVOPERATOR_ALLOWED_ISSUERS
+              value: {{ join "," .issuers | quote }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -19,6 +19,7 @@ __all__ = [
     "Facts",
     "KeyPair",
     "facts_of",
+    "is_foreign_authority",
     "is_issued_by",
     "is_trusted_by",
     "issue",
@@ -64,12 +65,27 @@ class Facts:
 def make_authority(common_name: str, *, now_s: float, lifetime_s: float) -> KeyPair:
     """Make an authority. Its subject is unique, so that a bundle never has two of the same name."""
     key = ec.generate_private_key(ec.SECP256R1())
-    unit = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()[:16]
-    subject = x509.Name(
-        [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit), *_subject(common_name[:64])]
-    )
+    subject = x509.Name([_unit(key.public_key()), *_subject(common_name[:64])])
     builder = _builder(subject, key, now_s, now_s + lifetime_s, is_authority=True).issuer_name(subject)
     return _pair(builder.sign(key, hashes.SHA256()), key)
+
+
+@lru_cache(maxsize=_REMEMBERED)
+def is_foreign_authority(certificate: bytes) -> bool:
+    """Whether the certificate is intact, and `make_authority` has not made it."""
+    try:
+        found = x509.load_pem_x509_certificate(certificate)
+        key = found.public_key()
+    except UnsupportedAlgorithm:
+        return True
+    except (ValueError, x509.InvalidVersion):
+        return False
+    return not isinstance(key, ec.EllipticCurvePublicKey) or _unit(key) not in list(found.subject)
+
+
+def _unit(key: ec.EllipticCurvePublicKey) -> "x509.NameAttribute[str]":
+    digest = x509.SubjectKeyIdentifier.from_public_key(key).digest
+    return x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, digest.hex()[:16])
 
 
 def issue(

@@ -12,6 +12,7 @@ from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import KubeApi, Labels, ResourceType
 from kvoperator.model.auth import AuthStatus
+from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.status import Images
 
 __all__ = ["Guard", "Kind", "Reconciler", "Tools"]
@@ -40,6 +41,7 @@ class Tools:
     guard: Guard
     default_images: Images
     operator_namespace: str = "kvcluster-system"
+    consent: ConsentPolicy = field(default_factory=ConsentPolicy)
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time
     ask_archiver: AskArchiver = ask_archiver

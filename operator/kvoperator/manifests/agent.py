@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvoperator.manifests.metadata import Manifest
+from kvoperator.manifests.metadata import Manifest, short_hash
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
 from kvoperator.model.places import S3Bucket, S3Object, VolumeFile
@@ -17,7 +17,9 @@ __all__ = [
     "agent_container",
     "agent_pod",
     "agent_resources",
+    "claim_labels",
     "client_tls_volume",
+    "near_archiver",
     "secret_env",
     "storage_of",
     "target_of",
@@ -175,6 +177,30 @@ def agent_pod(
     if cluster.pod.node_selector:
         pod["nodeSelector"] = dict(cluster.pod.node_selector)
     return pod
+
+
+def claim_labels(pod: Manifest) -> dict[str, str]:
+    """The label of an archiver whose pod mounts the same claim for backups as this PodSpec."""
+    return {
+        # A claim's name may be too long for a label.
+        f"{names.GROUP}/backup-claim": short_hash(one["persistentVolumeClaim"]["claimName"])
+        for one in pod["volumes"]
+        if one["name"] == names.BACKUP_VOLUME
+    }
+
+
+def near_archiver(pod: Manifest) -> Manifest:
+    """The PodSpec, drawn to the node where an archiver holds its claim. Most disks attach to one node only.
+
+    This is no requirement, because there may be no archiver, and some volumes attach to many nodes.
+    """
+    if not (labels := claim_labels(pod)):
+        return pod
+    affinity, kind = pod.get("affinity") or {}, "preferredDuringSchedulingIgnoredDuringExecution"
+    near = dict(affinity.get("podAffinity") or {})
+    term = {"labelSelector": {"matchLabels": labels}, "topologyKey": "kubernetes.io/hostname"}
+    near[kind] = [*near.get(kind, ()), {"weight": 100, "podAffinityTerm": term}]
+    return {**pod, "affinity": {**affinity, "podAffinity": near}}
 
 
 def agent_resources(members: Mapping[str, Mapping[str, str]], bounded: Collection[str]) -> Manifest:

@@ -16,7 +16,7 @@ from typing import Final
 
 from kvoperator.manifests import tls
 from kvoperator.manifests.additions import hashed_additions, quota_annotations, with_additions
-from kvoperator.manifests.agent import AgentStorage, agent_container
+from kvoperator.manifests.agent import AgentStorage, agent_container, near_archiver
 from kvoperator.manifests.images import node_image
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
 from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
@@ -239,7 +239,7 @@ def _pod_spec(inputs: WorkloadInputs) -> Manifest:
     affinity = spec.pod.affinity if spec.pod.affinity is not None else _anti_affinity(inputs)
     if affinity is not None:
         pod["affinity"] = affinity
-    return pod
+    return near_archiver(pod)
 
 
 def _anti_affinity(inputs: WorkloadInputs) -> Manifest | None:

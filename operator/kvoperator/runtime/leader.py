@@ -14,8 +14,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
+from kvnode import __version__
+
 from kvoperator.clients.kube import LEASES, KubeApi, Manifest
 from kvoperator.errors import KubeConflictError, KubeError, LeadershipLostError
+from kvoperator.model.names import GROUP
 
 __all__ = ["Leadership"]
 
@@ -25,6 +28,8 @@ LEASE_DURATION_S: Final = 15.0
 RENEW_DEADLINE_S: Final = 10.0
 """Shorter than the Lease's duration, so that a holder that can't renew stops before another takes over."""
 RETRY_S: Final = 2.0
+_INSTALLED: Final = f"{GROUP}/installed-version"
+"""On the Lease, which outlives every kind of upgrade. Versions before 0.3.0 didn't set it."""
 
 
 class Leadership:
@@ -54,6 +59,12 @@ class Leadership:
     def is_held(self) -> bool:
         """Whether the Lease was renewed recently enough, by this process's clock. This sends no request."""
         return self._left_s() > 0
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether a version before 0.3.0 has created the Lease. Ask right after `acquire`."""
+        assert self._renewed is not None
+        return _INSTALLED not in (self._renewed["metadata"].get("annotations") or {})
 
     def _left_s(self) -> float:
         """Seconds for which this process may go on without renewing the Lease."""
@@ -151,6 +162,7 @@ class Leadership:
             else {
                 "name": self._name,
                 "namespace": self._namespace,
+                "annotations": {_INSTALLED: __version__},
             }
         )
         return {

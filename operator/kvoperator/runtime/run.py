@@ -99,6 +99,9 @@ async def run(settings: Settings) -> int:
         is_serving = True
         if not await _until_stopped(leadership.acquire(), stop):
             return 0
+        tools.consent = settings.consent(is_upgraded=leadership.is_upgraded)
+        if not tools.consent.is_enforced:
+            logger.warning("resources can use Secrets and issuers without consent; set consent.mode=Enforce")
         metrics.is_leader.set(1)
         stack.push_async_callback(leadership.release)
         stack.push_async_callback(runtime.stop)

@@ -2,17 +2,20 @@
 
 import logging
 import os
+import re
 import socket
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.status import Images
 
 __all__ = ["Settings", "SettingsError", "settings_from"]
 
 _LOG_LEVELS: Final = ("debug", "info", "warn", "error")
 _LOG_FORMATS: Final = ("json", "console")
+_CONSENT_MODES: Final = ("Auto", "Enforce", "Warn")
 
 
 class SettingsError(ValueError):
@@ -35,6 +38,12 @@ class Settings:
     log_format: str = "json"
     concurrency: int = 16
     """Number of passes over KVClusters that may run at the same time."""
+    consent_mode: str = "Auto"
+    allowed_issuers: frozenset[str] = frozenset()
+
+    def consent(self, *, is_upgraded: bool) -> ConsentPolicy:
+        is_enforced = not is_upgraded if self.consent_mode == "Auto" else self.consent_mode == "Enforce"
+        return ConsentPolicy(is_enforced=is_enforced, issuers=self.allowed_issuers)
 
 
 def settings_from(environ: Mapping[str, str] | None = None) -> Settings:
@@ -59,7 +68,17 @@ def settings_from(environ: Mapping[str, str] | None = None) -> Settings:
         log_level=_log_level(env.get("KVOPERATOR_LOG_LEVEL") or "info"),
         log_format=_choice("KVOPERATOR_LOG_FORMAT", env.get("KVOPERATOR_LOG_FORMAT") or "json", _LOG_FORMATS),
         concurrency=_whole_number(env, "KVOPERATOR_CONCURRENCY", 16, 1, 256),
+        consent_mode=_choice("KVOPERATOR_CONSENT", env.get("KVOPERATOR_CONSENT") or "Auto", _CONSENT_MODES),
+        allowed_issuers=_issuers(env.get("KVOPERATOR_ALLOWED_ISSUERS", "")),
     )
+
+
+def _issuers(text: str) -> frozenset[str]:
+    entries = text.replace(",", " ").split()
+    for one in entries:
+        if not re.fullmatch(r"(\*|[a-z0-9-]+)/[^/*]+/[^/*]+", one):
+            raise SettingsError(f"KVOPERATOR_ALLOWED_ISSUERS has {one!r}; it must be NAMESPACE/KIND/NAME")
+    return frozenset(entries)
 
 
 def _whole_number(env: Mapping[str, str], name: str, default: int, low: int, high: int) -> int:

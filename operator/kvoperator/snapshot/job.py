@@ -8,6 +8,7 @@ from kvoperator.manifests.agent import (
     agent_pod,
     agent_resources,
     client_tls_volume,
+    near_archiver,
     secret_env,
     storage_of,
 )
@@ -89,6 +90,6 @@ def snapshot_job(
             # One retry covers a leader change or a lost node. If the second try fails too, more won't help.
             "backoffLimit": 1,
             "activeDeadlineSeconds": snapshot.active_deadline_s,
-            "template": {"metadata": metadata, "spec": pod},
+            "template": {"metadata": metadata, "spec": near_archiver(pod)},
         },
     }

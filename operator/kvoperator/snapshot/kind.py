@@ -17,6 +17,7 @@ def _make_reconciler(tools: Tools) -> SnapshotReconciler:
         events=tools.events,
         guard=tools.guard,
         agent_image=tools.default_images.agent,
+        consent=lambda: tools.consent,
         metrics=tools.metrics,
         clock=tools.clock,
     )

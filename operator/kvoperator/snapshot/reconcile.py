@@ -23,6 +23,7 @@ from kvoperator.errors import (
 )
 from kvoperator.manifests.agent import target_of
 from kvoperator.model import names
+from kvoperator.model.consent import ConsentPolicy, consent_for_snapshot
 from kvoperator.model.job import ObservedJob
 from kvoperator.model.reading import SpecError
 from kvoperator.model.snapshot import SnapshotPhase, parse_snapshot_spec
@@ -54,6 +55,7 @@ class SnapshotReconciler:
         events: EventRecorder,
         guard: Guard,
         agent_image: str,
+        consent: Callable[[], ConsentPolicy] = ConsentPolicy,
         metrics: Metrics | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -62,6 +64,7 @@ class SnapshotReconciler:
         self._events = events
         self._guard = guard
         self._agent_image = agent_image
+        self._consent = consent  # known only when the process holds the Lease
         self._metrics = metrics or Metrics()
         self._clock = clock
 
@@ -81,6 +84,9 @@ class SnapshotReconciler:
                 await self._release(namespace, await self._job(namespace, name, snapshot["metadata"]["uid"]))
             return None
         observed = await self._observe(snapshot)
+        unapproved = await self._missing_consent(snapshot) if observed.cluster and not observed.job else ""
+        if unapproved and self._consent().is_enforced:
+            observed = replace(observed, job_problem=unapproved)
         planned = self._plan(snapshot, observed)
         if planned.requeue_after_s is not None and observed.job and not observed.job.has_ended:
             await self._release(namespace, observed.job, is_retried=True)
@@ -104,10 +110,22 @@ class SnapshotReconciler:
                 await self._post_event(
                     snapshot, "SnapshotStarted", f"created Job {planned.job['metadata']['name']}"
                 )
+                if unapproved:
+                    await self._post_event(snapshot, "NoConsent", unapproved, is_warning=True)
         except (KubeConflictError, KubeNotFoundError):
             # The KVSnapshot has changed, or an earlier pass created the Job and died before it reported that.
             return _RETRY_S
         return planned.requeue_after_s
+
+    async def _missing_consent(self, snapshot: Manifest) -> str:
+        name = snapshot["spec"]["clusterRef"]["name"]
+        if (cluster := await self._cache.get(CLUSTERS, snapshot["metadata"]["namespace"], name)) is None:
+            return f"KVCluster {name} does not exist"
+        try:
+            missing = consent_for_snapshot(cluster, snapshot["spec"])
+        except SpecError as error:
+            return str(error)
+        return self._consent().explain(missing.message) if missing else ""
 
     async def _release(self, namespace: str, job: ObservedJob | None, *, is_retried: bool = False) -> None:
         """End a pod that only a sidecar keeps running. If its Job stays, the Job starts another pod."""

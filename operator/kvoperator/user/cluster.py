@@ -6,11 +6,10 @@ from dataclasses import dataclass, replace
 from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import CLUSTERS, SECRETS, Manifest
+from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.cluster.observe import observe_objects
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.transport import next_transport
-from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_of, wanted_transport
 from kvoperator.model import auth, names, tls
 from kvoperator.model.follow import is_following
@@ -49,15 +48,6 @@ class UserCluster:
         for one in (transport_of(spec, cluster), wanted_transport(spec, cluster)):
             used += (one.client.secret, one.client.operator_secret, one.peer.secret)
         return name in used
-
-    async def source(self, tools: Tools, name: str) -> dict[str, bytes]:
-        """The content of a Secret that a KVUser names. This must not reveal the cluster's own credentials."""
-        secret = await tools.kube.get(SECRETS, self.namespace, name)
-        labels = (secret["metadata"].get("labels") or {}) if secret is not None else {}
-        if self.needs_secret(name) or labels.get("app.kubernetes.io/managed-by") == names.FIELD_MANAGER:
-            message = f"Secret {name} belongs to a cluster or another KVUser, so the operator doesn't copy it"
-            raise BlockedError(UserReason.SPEC_INVALID, message)
-        return content_of(secret)
 
     async def accounts(
         self, tools: Tools, *, logs_in: bool = True

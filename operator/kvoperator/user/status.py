@@ -26,10 +26,12 @@ class UserReason(StrEnum):
     SECRET_TAKEN = "SecretTaken"
     PASSWORD_INVALID = "PasswordInvalid"
     CERTIFICATE_MISSING = "CertificateMissing"
+    NOT_ALLOWED = "NotAllowed"
+    NO_CONSENT = "NoConsent"
     REFUSED = "Refused"
 
 
-_READY: Final = (UserReason.READY, UserReason.ROTATING, UserReason.PASSWORD_RESET)
+_READY: Final = (UserReason.READY, UserReason.ROTATING, UserReason.PASSWORD_RESET, UserReason.NO_CONSENT)
 _NORMAL: Final = (UserReason.READY, UserReason.ROTATING, UserReason.CLUSTER_NOT_READY)
 
 

@@ -1,7 +1,7 @@
 """Makes the cluster and the Secret match one KVUser. The cluster goes first, so the Secret works at once."""
 
 import logging
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvoperator.base.kind import Tools
@@ -14,6 +14,7 @@ from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, is_foreign, plan_accounts
 from kvoperator.user.secret import Notes, digest_of, is_own, notes_of, user_secret, values_of
+from kvoperator.user.sources import Sources
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError, UserReason, write_status
 from kvoperator.user.tls import user_tls
@@ -34,6 +35,10 @@ class Sync:
     cluster: UserCluster
     checked: object
     """Stands for the state in which the cluster last needed no change. It saves logins, which are costly."""
+    _sources: Sources = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._sources = Sources(self.tools, self.cluster, self.user["metadata"]["name"])
 
     async def run(self) -> None:
         """Raises BlockedError, MemberError and KubeError."""
@@ -54,7 +59,7 @@ class Sync:
         status = await self._auth_status()
         before = values_of(live, spec)
         password = await self._password(before.get("password"))
-        tls = await user_tls(tools, cluster, spec, before)
+        tls = await user_tls(self._sources, spec, before)
         notes = replace(notes_of(live), keys=spec.keys)
         is_due = notes.pending and tools.clock() >= notes.pending_until_s
         if is_due or self.checked != self._state(status, password, notes):
@@ -74,7 +79,7 @@ class Sync:
         live = await self.tools.kube.get(SECRETS, self.cluster.namespace, self.spec.secret_name)
         before = values_of(live, self.spec)
         if live is not None and is_own(live, self.user) and before.keys() >= {"endpoints", "username"}:
-            tls = await user_tls(self.tools, self.cluster, self.spec, before)
+            tls = await user_tls(self._sources, self.spec, before)
             await self._write({**before, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live)
 
     async def _write(self, values: dict[str, bytes], notes: Notes, live: Manifest | None) -> Manifest:
@@ -100,7 +105,7 @@ class Sync:
             return None
         name, key = spec.password_source or (spec.secret_name, spec.keys["password"])
         if spec.password_source is not None:
-            present = (await self.cluster.source(self.tools, name)).get(key, b"")
+            present = (await self._sources.read(name)).get(key, b"")
         if present is None:
             return new_password()
         if problem := password_problem(present):
@@ -205,4 +210,6 @@ class Sync:
                 f"somebody changed the password of {user} in the cluster; at {reset_at} the operator "
                 f"reset it to the one in Secret {spec.secret_name}"
             )
+        elif self._sources.warning:
+            reason, message = UserReason.NO_CONSENT, self._sources.warning
         await write_status(self.tools, self.user, reason, message, fields)

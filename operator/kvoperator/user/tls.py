@@ -4,12 +4,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from kvoperator.base.certificates import KeyPair, facts_of, is_issued_by, is_trusted_by, issue
-from kvoperator.base.kind import Tools
-from kvoperator.clients.kube import SECRETS
+from kvoperator.clients.kube import SECRETS, has_labels
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_of
+from kvoperator.model import names
 from kvoperator.model.tls import ManagedTls, client_ca_secret
-from kvoperator.user.cluster import UserCluster
+from kvoperator.user.sources import Sources
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError, UserReason
 
@@ -25,10 +25,9 @@ class UserTls:
     """Why the application needs a certificate and gets none."""
 
 
-async def user_tls(
-    tools: Tools, cluster: UserCluster, spec: UserSpec, before: Mapping[str, bytes]
-) -> UserTls:
+async def user_tls(sources: Sources, spec: UserSpec, before: Mapping[str, bytes]) -> UserTls:
     """The values that the Secret should have. A certificate in ``before`` is kept until renewal is due."""
+    tools, cluster = sources.tools, sources.cluster
     side = transport_of(cluster.spec).client
     if not spec.has_password and not side.checks_certificate:
         message = f"spec.login is Certificate, but KVCluster {cluster.name} asks no client for a certificate"
@@ -47,12 +46,13 @@ async def user_tls(
     (own,) = required(side.operator_secret, of_operator, "ca.crt")
     values = {"authority": side.authorities.encode() or own}
     if spec.certificate_source is not None:
-        source = await cluster.source(tools, spec.certificate_source)
+        source = await sources.read(spec.certificate_source)
         certificate, key = required(spec.certificate_source, source, "tls.crt", "tls.key")
         return UserTls({**values, "certificate": certificate, "privateKey": key})
     if not side.checks_certificate:
         return UserTls(values)
-    content = content_of(await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name)))
+    signer = await tools.kube.get(SECRETS, cluster.namespace, client_ca_secret(cluster.name))
+    content = content_of(signer)
     authority = KeyPair(content.get("tls.crt", b""), content.get("tls.key", b""))
     issuer, user, now_s = facts_of(authority), spec.identity.user, tools.clock()
     pair = KeyPair(before.get("certificate", b""), before.get("privateKey", b""))
@@ -72,6 +72,8 @@ async def user_tls(
             f"authority. Set spec.certificateSecretRef to a certificate for {user}"
         )
         return UserTls(values | kept, problem=problem)
+    if signer is not None and not has_labels(signer, names.common_labels(cluster.name, "certificate")):
+        sources.require_consent(signer)  # other servers may trust this authority too
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
     # The operator's own certificate moves to a new authority only when all members trust that.
     may_wait = is_trusted and not is_issued_by(of_operator.get("tls.crt", b""), authority.certificate)

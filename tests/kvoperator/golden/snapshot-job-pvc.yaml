@@ -66,3 +66,12 @@ spec:
         persistentVolumeClaim:
           claimName: backups
           readOnly: false
+      affinity:
+        podAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  kvcluster.dev/backup-claim: 716cc35d988ba832
+              topologyKey: kubernetes.io/hostname

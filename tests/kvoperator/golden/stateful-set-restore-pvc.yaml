@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: e98ec4c9913098ac
+    kvcluster.dev/applied-hash: 0bdad7877bc0b1e2
 spec:
   replicas: 1
   serviceName: demo-peers
@@ -217,6 +217,14 @@ spec:
                 matchLabels:
                   app.kubernetes.io/name: kvcluster
                   kvcluster.dev/cluster: demo
+              topologyKey: kubernetes.io/hostname
+        podAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  kvcluster.dev/backup-claim: 716cc35d988ba832
               topologyKey: kubernetes.io/hostname
   volumeClaimTemplates:
   - apiVersion: v1

@@ -9,7 +9,7 @@ from kvoperator.base.certificates import (
     issue,
     make_authority,
 )
-from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
+from kvtest.operator.accounts import add_user, allow_users, read_secret, set_secret, user_condition
 from kvtest.operator.mistakes import settled, turns
 from kvtest.operator.world import EPOCH_S, World
 
@@ -75,6 +75,7 @@ async def test_with_own_secrets_the_certificate_is_copied() -> None:
         pair = issue(authority, "shop", names=hosts, usages=(CLIENT, SERVER), now_s=now_s, lifetime_s=10**7)
         values = {"tls.crt": pair.certificate, "tls.key": pair.key, "ca.crt": authority.certificate}
         set_secret(world, name, {key: value.decode() for key, value in values.items()})
+    allow_users(world, "mine")
     add_user(world, login="Certificate", certificateSecretRef={"name": "mine"})
     add_user(world, "bare")
     add_user(world, "spy", certificateSecretRef={"name": "members"})

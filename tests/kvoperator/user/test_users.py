@@ -6,7 +6,7 @@ import pytest
 from kvoperator.clients.kube import SECRETS, SERVICES, SNAPSHOTS, USERS
 from kvoperator.errors import MemberError
 from kvoperator.model import auth
-from kvtest.operator.accounts import add_user, read_secret, set_secret, user_condition
+from kvtest.operator.accounts import add_user, allow_users, read_secret, set_secret, user_condition
 from kvtest.operator.mistakes import pod_uids, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
 
@@ -93,6 +93,7 @@ async def test_only_differences_are_written(world: World) -> None:
 async def test_a_changed_secret_takes_effect_without_a_change_to_the_resource(world: World) -> None:
     """Each version of the Secret works for as long as a pod may still see it."""
     set_secret(world, "mine", {"password": "first"})
+    allow_users(world, "mine")
     change_user(world, passwordSecretRef={"name": "mine"})
     await turns(world, 20, seconds=10)
     seen = [read_secret(world, "shop")]

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.model.backup import BACKUP_CONDITION
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, ConditionType, Reason
+from kvoperator.model.consent import ConsentCondition
 from kvoperator.model.follow import FollowReason
 from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.messages import shortened
@@ -39,7 +40,7 @@ class Cause(StrEnum):
     VOLUME_PENDING = "VolumePending"
 
 
-_WARNINGS: Final = frozenset({*CertificateCondition, *UsersCondition, BACKUP_CONDITION})
+_WARNINGS: Final = frozenset({*CertificateCondition, *ConsentCondition, *UsersCondition, BACKUP_CONDITION})
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
 _ISSUERS: Final = ("CertificatesIssued", "IssuerReady")
 """These conditions say why a certificate that can't work is not replaced."""

@@ -1,9 +1,15 @@
 """Creating KVSnapshots and waiting for their results."""
 
+from kvoperator.model.consent import ALLOW_SNAPSHOTS, consent_for_snapshot
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually
 
 
 def request_snapshot(kubernetes: Kubernetes, name: str, *, cluster: str, target: JsonObject) -> None:
+    live = kubernetes.find("kvcluster", cluster)
+    if live is not None and (missing := consent_for_snapshot(live, {"target": target})):
+        kubernetes.kubectl(
+            "annotate", "--overwrite", f"kvcluster/{cluster}", f"{ALLOW_SNAPSHOTS}={missing.value}"
+        )
     kubernetes.apply(
         {
             "apiVersion": "kvcluster.dev/v1beta1",

@@ -10,6 +10,7 @@ from kvoperator.clients.kube import CLUSTERS, SECRETS, USERS, Manifest
 from kvoperator.errors import MemberError
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.model import auth
+from kvoperator.model.consent import ALLOW_USERS
 
 if TYPE_CHECKING:
     from kvtest.operator.world import World
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Accounts",
     "add_user",
+    "allow_users",
     "read_secret",
     "set_secret",
     "simulated_accounts",
@@ -162,6 +164,12 @@ def set_secret(world: "World", name: str, values: dict[str, str]) -> None:
         world.kube.put(SECRETS, secret)
     else:
         world.kube.update(SECRETS, live, lambda one: one.update(data=secret["data"]))
+
+
+def allow_users(world: "World", secret: str, users: str = "shop") -> None:
+    live = world.kube.find(SECRETS, NAMESPACE, secret)
+    assert live is not None
+    world.kube.update(SECRETS, live, lambda one: one["metadata"].update(annotations={ALLOW_USERS: users}))
 
 
 def unmet_promise(world: "World") -> str:

@@ -35,11 +35,13 @@ from kvoperator.clients.kube import (
 )
 from kvoperator.errors import KubeError, KubeUnavailableError, MemberError
 from kvoperator.model import names
+from kvoperator.model.consent import ALLOW_SNAPSHOTS
 from kvoperator.snapshot.reconcile import SnapshotReconciler
 from kvtest.operator.accounts import add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.copies import become_copy
 from kvtest.operator.follower import FOLLOW, SOURCE_LOGIN
+from kvtest.operator.mistakes import annotate
 from kvtest.operator.tls import own_secrets, run_cert_manager
 from kvtest.operator.world import (
     CRASHING_VERSION,
@@ -415,6 +417,7 @@ def _evict(world: FailpointWorld) -> None:
 
 
 def _ask_for_snapshot(world: FailpointWorld) -> None:
+    annotate(world, ALLOW_SNAPSHOTS, "*")
     world.kube.put(
         SNAPSHOTS,
         {

@@ -12,6 +12,7 @@ from kvoperator.model.auth import AUTH_CONDITION, ROOT, login_secret_name, passw
 from kvoperator.model.conditions import Condition, ConditionStatus, condition
 from kvoperator.model.follow import awaits_fill
 from kvoperator.model.spec import Retention
+from kvoperator.model.users import LABEL_USER
 
 __all__ = [
     "AuthAction",
@@ -127,6 +128,9 @@ def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction]
         known = secrets.applied_password
         action = WriteSecret(root_secret(context, known, None) if known else None)
         return _step(context, action, f"creating Secret {name}")
+    if user := (secrets.wanted["metadata"].get("labels") or {}).get(LABEL_USER):
+        message = f"Secret {name} belongs to KVUser {user}, which may not choose the password of root"
+        return _problem(context, AuthReason.NAME_TAKEN, message)
     content = content_of(secrets.wanted)
     if content.get("username", ROOT.encode()) != ROOT.encode():
         return _problem(context, AuthReason.SECRET_INVALID, f"the username in Secret {name} must be root")

@@ -31,6 +31,7 @@ class _Reason(StrEnum):
     ISSUED = "Issued"
     ISSUING = "Issuing"
     REPLACING = "ReplacingAuthority"
+    OWN_AUTHORITY = "OwnAuthority"
     NAME_TAKEN = "SecretNameTaken"
 
 
@@ -84,6 +85,8 @@ class Stored:
     """The group's present authority has issued the certificate."""
     is_stray: bool = False
     """Its own ca.crt trusts it, but the group's doesn't, as after an old Secret was restored."""
+    is_supplied: bool = False
+    """A person has put their own authority into the operator's Secret. It may be the key's last copy."""
     generation: int = 0
     has_next: bool = False
     is_hurried: bool = False
@@ -133,13 +136,17 @@ def groups_of(context: Context) -> list[Group]:
 def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposal[Write]:
     writes: list[Write] = []
     taken: list[str] = []
-    is_replacing = False
+    is_replacing, problem = False, ""
     for group in groups_of(context):
         secrets = (group.secret, *(leaf.secret for leaf in group.leaves))
         foreign = [name for name in secrets if name in stored and not stored[name].is_ours]
         authority = stored.get(group.secret)
         if foreign or (authority is None and not group.is_wanted):
             taken += foreign if group.is_wanted else []
+            continue
+        if authority is not None and authority.is_supplied:
+            writes += (one for one in _writes(context, group, stored) if one.leaf is not None)
+            problem = problem or _problem_of_supplied(context, group, authority)
             continue
         writes += _writes(context, group, stored)
         if authority is not None and authority.is_hurried:
@@ -159,6 +166,8 @@ def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposa
         message = (
             f"the operator needs the name of Secret {taken[0]}, which it did not make. Delete that Secret"
         )
+    elif problem:
+        reason, message = _Reason.OWN_AUTHORITY, problem
     elif context.spec.tls is None or not any(group.is_wanted for group in groups_of(context)):
         return Proposal(changes=changes)
     elif any(write.version is None for write in writes):
@@ -170,6 +179,21 @@ def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposa
     is_well = reason in (_Reason.ISSUED, _Reason.REPLACING)
     found = condition(Issued.CONDITION, is_well, reason, message, generation=context.observed.generation)
     return Proposal(changes=changes, conditions=(found,))
+
+
+def _problem_of_supplied(context: Context, group: Group, authority: Stored) -> str:
+    if authority.facts is None:
+        why = "it can sign only with a matching elliptic-curve key"
+    elif context.now_s >= authority.facts.expires_s:
+        why = "it has expired"
+    elif group.settings.authority_generation > authority.generation:
+        why = "tls.authorityGeneration asks for a new one"
+    else:
+        return ""
+    return (
+        f"the operator never replaces your own authority in Secret {group.secret}, but {why}. Move yours to "
+        "another Secret, and delete this one. To use your authority, set tls.issuerRef"
+    )
 
 
 def _writes(context: Context, group: Group, stored: Mapping[str, Stored]) -> Iterator[Write]:

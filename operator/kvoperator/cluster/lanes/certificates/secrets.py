@@ -60,6 +60,7 @@ def stored_in(secret: Manifest, authority: Manifest | None, observed: Observed) 
         version=metadata["resourceVersion"],
         is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),
         is_owned=is_owned,
+        is_supplied=is_authority and certificates.is_foreign_authority(pair.certificate),
         facts=certificates.facts_of(pair),
         bundle=bundle,
         bundle_since_s=from_timestamp(annotations.get(_SINCE)),

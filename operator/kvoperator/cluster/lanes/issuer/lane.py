@@ -6,13 +6,23 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import SECRETS, KubeReader, ResourceType
-from kvoperator.cluster.lanes.issuer.plan import Apply, Delete, Found, IssuerCondition, is_ready, plan_issuer
+from kvoperator.cluster.lanes.issuer.plan import (
+    Apply,
+    Delete,
+    Found,
+    IssuerCondition,
+    is_ready,
+    plan_issuer,
+    refuse_issuer,
+    with_warning,
+)
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.manifests.issuer import API_VERSION
 from kvoperator.model import names
+from kvoperator.model.consent import ConsentCondition
 from kvoperator.model.tls import is_managed_secret
 
 __all__ = ["CERTIFICATES", "LANE"]
@@ -24,8 +34,12 @@ _REQUESTS: Final = ResourceType(API_VERSION, "certificaterequests", "Certificate
 async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
     observed, tls = context.observed, context.spec.tls
     wanted: Sequence[str] = ()
+    problem = ""
     if tls is not None and tls.managed is not None and tls.managed.issuer is not None:
         wanted = (tls.peer_secret, tls.client_secret, tls.operator_secret)
+        problem = tools.consent.issuer_problem(observed.namespace, tls.managed.issuer)
+    if problem and tools.consent.is_enforced:
+        return refuse_issuer(context, problem)
     if not wanted and all(one.type != IssuerCondition.READY for one in observed.status.conditions):
         return Proposal()
     try:
@@ -36,7 +50,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
         if error.code != 404:
             raise
         found = Found(is_installed=False)
-    return plan_issuer(context, found)
+    return with_warning(context, plan_issuer(context, found), problem)
 
 
 async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence[str]) -> Found:
@@ -66,4 +80,6 @@ async def _act(action: Apply | Delete, context: Context, tools: Tools) -> Sequen
     return []
 
 
-LANE: Final[Lane[Apply | Delete]] = Lane(propose_live=_propose, act=_act, conditions=(IssuerCondition.READY,))
+LANE: Final[Lane[Apply | Delete]] = Lane(
+    propose_live=_propose, act=_act, conditions=(IssuerCondition.READY, ConsentCondition.ISSUER)
+)

@@ -1,7 +1,7 @@
 """Which Certificates of cert-manager a cluster needs, and why they aren't issued."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -13,9 +13,19 @@ from kvoperator.manifests.issuer import certificates
 from kvoperator.manifests.metadata import Manifest, drift
 from kvoperator.model import names
 from kvoperator.model.conditions import condition
+from kvoperator.model.consent import ConsentCondition
 from kvoperator.model.status import from_timestamp
 
-__all__ = ["Apply", "Delete", "Found", "IssuerCondition", "is_ready", "plan_issuer"]
+__all__ = [
+    "Apply",
+    "Delete",
+    "Found",
+    "IssuerCondition",
+    "is_ready",
+    "plan_issuer",
+    "refuse_issuer",
+    "with_warning",
+]
 
 _PATIENCE_S: Final = 30.0
 """cert-manager gives a new Certificate a status within seconds."""
@@ -33,6 +43,8 @@ class _Reason(StrEnum):
     ISSUER_MISSING = "IssuerMissing"
     ISSUING_FAILED = "IssuingFailed"
     NAME_TAKEN = "NameTaken"
+    NO_CONSENT = "NoConsent"
+    NOT_ALLOWED = "IssuerNotAllowed"
     PENDING = "Pending"
     REFUSED = "Refused"
 
@@ -91,6 +103,23 @@ def plan_issuer(context: Context, found: Found) -> Proposal[Apply | Delete]:
         if not is_ready(one):
             return report(*_why_unready(name, one, found.requests, context.now_s))
     return report(_Reason.ISSUED, "cert-manager renews the certificates")
+
+
+def refuse_issuer(context: Context, problem: str) -> Proposal[Apply | Delete]:
+    """Certificates that exist stay, because running members need their renewal."""
+    generation = context.observed.generation
+    shown = condition(IssuerCondition.READY, False, _Reason.NOT_ALLOWED, problem, generation=generation)
+    return Proposal(conditions=(shown,))
+
+
+def with_warning(
+    context: Context, proposal: Proposal[Apply | Delete], problem: str
+) -> Proposal[Apply | Delete]:
+    if not problem:
+        return proposal
+    generation = context.observed.generation
+    shown = condition(ConsentCondition.ISSUER, False, _Reason.NO_CONSENT, problem, generation=generation)
+    return replace(proposal, conditions=(*proposal.conditions, shown))
 
 
 def is_ready(certificate: Manifest) -> bool:

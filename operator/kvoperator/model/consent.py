@@ -1,0 +1,139 @@
+"""What the author of a resource may have the operator use.
+
+Kubernetes checks only the operator's rights, not the author's. So whoever owns the thing must agree.
+"""
+
+import re
+import shlex
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final
+from urllib.parse import quote
+
+from kvoperator.model.names import GROUP
+from kvoperator.model.places import S3Object, VolumeFile, read_folder
+from kvoperator.model.reading import Reader
+from kvoperator.model.tls import IssuerRef
+
+__all__ = [
+    "ALLOW_SNAPSHOTS",
+    "ALLOW_USERS",
+    "ConsentCondition",
+    "ConsentPolicy",
+    "MissingConsent",
+    "consent_for_snapshot",
+    "consent_for_user",
+]
+
+ALLOW_USERS: Final = f"{GROUP}/allow-users"
+"""On a Secret: the KVUsers that may use it."""
+ALLOW_SNAPSHOTS: Final = f"{GROUP}/allow-snapshots"
+"""On a KVCluster: what its KVSnapshots may use. Whoever may edit it can give all that to its pods anyway."""
+
+_Json = Mapping[str, Any]
+
+
+class ConsentCondition(StrEnum):
+    ISSUER = "IssuerAllowed"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConsentPolicy:
+    """The chart's values under `consent`."""
+
+    is_enforced: bool = True
+    issuers: frozenset[str] = frozenset()
+    """Each is NAMESPACE/KIND/NAME, and the namespace may be `*`."""
+
+    def explain(self, problem: str) -> str:
+        if self.is_enforced:
+            return problem
+        return f"this works only until the operator's chart has consent.mode=Enforce: {problem}"
+
+    def issuer_problem(self, namespace: str, issuer: IssuerRef) -> str:
+        """Empty if the issuer may be used. Only cert-manager's Issuer is known to serve one namespace."""
+        kind = issuer.kind if issuer.group == "cert-manager.io" else f"{issuer.kind}.{issuer.group}"
+        entry = f"{kind}/{issuer.name}"
+        if kind == "Issuer" or self.issuers & {f"{namespace}/{entry}", f"*/{entry}"}:
+            return ""
+        return self.explain(
+            f"{entry} would give this namespace a certificate for root of every cluster that trusts it. Use "
+            f"an Issuer, or add {namespace}/{entry} to consent.issuers in the operator's chart"
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MissingConsent:
+    entries: tuple[str, ...]
+    value: str
+    """The annotation's value with these entries added."""
+    message: str
+
+
+def consent_for_user(secret: _Json, user: str) -> MissingConsent | None:
+    return _missing(secret, "Secret", ALLOW_USERS, [user], "use by KVUser")
+
+
+def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
+    """What a KVSnapshot with this spec lacks. It may always do as the cluster's own backups do.
+
+    Raises:
+        SpecError: a target is invalid.
+    """
+    snapshot, own = Reader(spec, "spec"), Reader(cluster["spec"], "spec")
+    target = read_folder(snapshot.section("target"))
+    needed = _of_target(target) | _of_pod(snapshot)
+    for section, field in ((own.section("backup"), "target"), (own.section("upgrade"), "snapshotTarget")):
+        if section.has(field) and read_folder(section.section(field)) == target:
+            needed -= _of_target(target) | _of_pod(section)
+    return _missing(cluster, "KVCluster", ALLOW_SNAPSHOTS, needed, "snapshots with")
+
+
+def _missing(
+    obj: _Json, kind: str, annotation: str, needed: Iterable[str], use: str
+) -> MissingConsent | None:
+    metadata = obj["metadata"]
+    given = (metadata.get("annotations") or {}).get(annotation, "").replace(",", " ").split()
+    entries = tuple(sorted(set(needed).difference(given)))
+    if not entries or "*" in given:
+        return None
+    name, value = metadata["name"], ",".join([*given, *entries])
+    message = (
+        f"{kind} {name} doesn't allow {use} {', '.join(entries)}. To allow it: kubectl annotate "
+        f"{kind.lower()} {name} -n {metadata['namespace']} --overwrite {shlex.quote(f'{annotation}={value}')}"
+    )
+    return MissingConsent(entries=entries, value=value, message=message)
+
+
+def _of_target(target: S3Object | VolumeFile) -> set[str]:
+    secrets = [target.key_secret]
+    if isinstance(target, VolumeFile):
+        place = _escaped(f"pvc://{target.claim_name}/{target.path}".rstrip("/"))
+    else:
+        bucket = target.bucket
+        secrets += [bucket.credentials_secret, bucket.ca_secret]
+        path = "/".join(filter(None, (bucket.account, bucket.name, target.key.strip("/"))))
+        # The region becomes part of a host name, so an odd one can name another server.
+        region = None if re.fullmatch("[a-z0-9-]*", bucket.region or "") else bucket.region
+        place = "@".join(map(_escaped, filter(None, (f"{bucket.scheme}://{path}", bucket.endpoint))))
+        place += f"?region={_escaped(region)}" if region else ""
+    return {place, *(_escaped(f"secret/{name}") for name in secrets if name)}
+
+
+def _of_pod(owner: Reader) -> set[str]:
+    """Labels and annotations count too: they can give a pod a role in the cloud, or another container."""
+    pod = owner.section("podTemplate")
+    found = {
+        f"{kind}/{key}={value}"
+        for kind in ("label", "annotation")
+        for key, value in pod.section("metadata").text_map(f"{kind}s").items()
+    }
+    if account := pod.section("spec").text("serviceAccountName"):
+        found.add(f"serviceaccount/{account}")
+    return set(map(_escaped, found))
+
+
+def _escaped(text: str) -> str:
+    """With a comma in a field, an author could slip further entries into the advised command."""
+    return quote(text, safe="/:=")

@@ -1,0 +1,39 @@
+"""Reads the Secrets of others for a KVUser, whose author may have no right to read them."""
+
+from dataclasses import dataclass
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.kube import SECRETS, Manifest, has_labels
+from kvoperator.manifests.credentials import content_of
+from kvoperator.model import names
+from kvoperator.model.consent import consent_for_user
+from kvoperator.user.cluster import UserCluster
+from kvoperator.user.status import BlockedError, UserReason
+
+__all__ = ["Sources"]
+
+
+@dataclass(slots=True)
+class Sources:
+    tools: Tools
+    cluster: UserCluster
+    kvuser: str
+    warning: str = ""
+    """Names a Secret that was used without consent."""
+
+    async def read(self, name: str) -> dict[str, bytes]:
+        """The content of a Secret that the KVUser names. No consent reveals a cluster's own credentials."""
+        secret = await self.tools.kube.get(SECRETS, self.cluster.namespace, name)
+        is_managed = secret and has_labels(secret, {"app.kubernetes.io/managed-by": names.FIELD_MANAGER})
+        if is_managed or self.cluster.needs_secret(name):
+            message = f"Secret {name} belongs to a cluster or another KVUser, so the operator doesn't copy it"
+            raise BlockedError(UserReason.SPEC_INVALID, message)
+        if secret is not None:
+            self.require_consent(secret)
+        return content_of(secret)
+
+    def require_consent(self, secret: Manifest) -> None:
+        if missing := consent_for_user(secret, self.kvuser):
+            if self.tools.consent.is_enforced:
+                raise BlockedError(UserReason.NOT_ALLOWED, missing.message)
+            self.warning = self.tools.consent.explain(missing.message)

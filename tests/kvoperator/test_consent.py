@@ -1,0 +1,146 @@
+"""The operator uses a Secret, a bucket or an issuer for somebody only if its owner agrees."""
+
+from typing import Any
+
+import pytest
+from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
+from kvoperator.clients.kube import LEASES
+from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
+from kvoperator.model.consent import ALLOW_SNAPSHOTS, ConsentPolicy, consent_for_snapshot
+from kvoperator.model.tls import IssuerRef
+from kvoperator.runtime.leader import Leadership
+from kvoperator.runtime.settings import SettingsError, settings_from
+from kvtest.operator.accounts import add_user, allow_users, read_secret, set_secret, user_condition
+from kvtest.operator.fake_kube import FakeKube
+from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.tls import run_cert_manager
+from kvtest.operator.world import EPOCH_S, NAMESPACE, World
+
+IMAGES = {"KVOPERATOR_NODE_IMAGE": "node", "KVOPERATOR_AGENT_IMAGE": "agent"}
+BUCKET = {"bucket": "b", "endpoint": "https://store.example", "credentialsSecretName": "login"}
+WARN = ConsentPolicy(is_enforced=False)
+
+
+@pytest.mark.parametrize("field", ["passwordSecretRef", "certificateSecretRef"])
+async def test_a_user_copies_only_a_secret_that_names_it(field: str) -> None:
+    world = await settled(1, auth={"managed": True}, tls={"managed": True})
+    set_secret(world, "theirs", dict.fromkeys(("password", "tls.crt", "tls.key"), "private"))
+    allow_users(world, "theirs", "shopping")
+    add_user(world, **{field: {"name": "theirs"}})
+    await turns(world, 1)
+    assert (user_condition(world)["reason"], read_secret(world, "shop")) == ("NotAllowed", {})
+    world.reconciler.tools.consent = WARN
+    await turns(world, 1)
+    assert (user_condition(world)["status"], user_condition(world)["reason"]) == ("True", "NoConsent")
+    assert "private" in read_secret(world, "shop").values()
+    world.reconciler.tools.consent = ConsentPolicy()
+    allow_users(world, "theirs", "mail, shop")
+    await turns(world, 1)
+    assert user_condition(world)["reason"] == "AllGood"
+
+
+async def test_an_own_authority_signs_only_for_the_users_that_it_names() -> None:
+    own = {"client": {"secretName": "members"}, "peer": {"secretName": "members"}}
+    world = World(1, replicas=1, spec={"tls": own, "auth": {"managed": True}})
+    authority = make_authority("own", now_s=EPOCH_S, lifetime_s=10**8)
+    hosts = ["demo.apps.svc", "*.demo-peers.apps.svc"]
+    members = issue(authority, "", names=hosts, usages=(CLIENT, SERVER), now_s=EPOCH_S, lifetime_s=10**7)
+    for name, pair in (("members", members), ("demo-client-ca", authority)):
+        files = {"tls.crt": pair.certificate, "tls.key": pair.key, "ca.crt": authority.certificate}
+        set_secret(world, name, {key: value.decode() for key, value in files.items()})
+    allow_users(world, "demo-client-ca")
+    for name in ("shop", "mail"):
+        add_user(world, name)
+    await world.settle()
+    assert [user_condition(world, name)["reason"] for name in ("shop", "mail")] == ["AllGood", "NotAllowed"]
+
+
+async def test_the_secret_of_a_user_never_becomes_that_of_root() -> None:
+    world = await settled(1)
+    add_user(world, secret={"name": "later", "keys": {"username": "name"}})
+    await turns(world, 1)
+    world.change_spec({"auth": {"managed": True, "secretName": "later"}})
+    await turns(world, 4)
+    assert world.condition("AuthenticationReady")["reason"] == "NameTaken"
+    assert "root" not in world.accounts.passwords
+
+
+def missing(spec: dict[str, Any], allowed: str = "", **of_cluster: Any) -> tuple[str, ...]:
+    metadata = {"name": "demo", "namespace": NAMESPACE, "annotations": {ALLOW_SNAPSHOTS: allowed}}
+    found = consent_for_snapshot({"metadata": metadata, "spec": of_cluster}, spec)
+    return found.entries if found else ()
+
+
+@pytest.mark.parametrize(
+    ("change", "entry"),
+    [
+        ({"endpoint": None}, "s3://b"),
+        ({"endpoint": "http://other.example"}, "s3://b@http://other.example"),
+        ({"prefix": "public,*"}, "s3://b/public%2C%2A@https://store.example"),
+        ({"region": "other.example/"}, "s3://b@https://store.example?region=other.example/"),
+        ({"credentialsSecretName": "other"}, "secret/other"),
+        ({"caSecretName": "other"}, "secret/other"),
+    ],
+)
+def test_each_part_of_a_target_needs_consent(change: dict[str, Any], entry: str) -> None:
+    assert missing({"target": {"s3": BUCKET | change}}, "s3://b@https://store.example,secret/login") == (
+        entry,
+    )
+
+
+def test_a_snapshot_may_do_exactly_as_the_backups_of_its_cluster() -> None:
+    target = {"s3": BUCKET, "encryption": {"secretName": "key"}}
+    backup = {"target": target, "podTemplate": {"spec": {"serviceAccountName": "cloud"}}}
+    assert not missing(backup, backup=backup)
+    assert missing(backup, upgrade={"snapshotTarget": target}) == ("serviceaccount/cloud",)
+    assert missing({"target": {"s3": BUCKET}}, backup=backup)
+    pod = {"metadata": {"labels": {"a": "b"}, "annotations": {"role": "admin"}}}
+    assert missing(backup | {"podTemplate": pod}, backup=backup) == ("annotation/role=admin", "label/a=b")
+
+
+@pytest.mark.parametrize(
+    ("policy", "reason", "certificates"),
+    [
+        (ConsentPolicy(issuers=frozenset({"other/ClusterIssuer/company"})), "IssuerNotAllowed", 0),
+        (ConsentPolicy(issuers=frozenset({"apps/ClusterIssuer/company"})), "AllGood", 3),
+        (WARN, "NoConsent", 3),
+    ],
+)
+async def test_a_cluster_issuer_must_be_listed(policy: ConsentPolicy, reason: str, certificates: int) -> None:
+    world = World(1, replicas=1, spec={"tls": {"issuerRef": {"name": "company", "kind": "ClusterIssuer"}}})
+    world.reconciler.tools.consent = policy
+    for _ in range(25):
+        run_cert_manager(world)
+        await turns(world, 1)
+    assert world.condition("Ready")["reason"] == reason
+    assert len(list(world.kube.all(CERTIFICATES, NAMESPACE))) == certificates
+    assert world.is_settled() == bool(certificates)
+
+
+def test_an_issuer_of_another_group_must_be_listed_whatever_its_kind() -> None:
+    issuer = IssuerRef(name="a", group="ca.example")
+    assert ConsentPolicy().issuer_problem("apps", issuer)
+    settings = settings_from(IMAGES | {"KVOPERATOR_ALLOWED_ISSUERS": "*/Issuer.ca.example/a"})
+    assert not settings.consent(is_upgraded=False).issuer_problem("apps", issuer)
+    with pytest.raises(SettingsError, match="NAMESPACE/KIND/NAME"):
+        settings_from(IMAGES | {"KVOPERATOR_ALLOWED_ISSUERS": "company"})
+
+
+@pytest.mark.parametrize(
+    ("mode", "has_old_lease", "is_enforced"),
+    [("", False, True), ("", True, False), ("Enforce", True, True), ("Warn", False, False)],
+)
+async def test_only_an_upgraded_installation_warns_by_default(
+    mode: str, has_old_lease: bool, is_enforced: bool
+) -> None:
+    kube, place = FakeKube(lambda: 0.0), {"name": "lease", "namespace": "system"}
+    if has_old_lease:
+        kube.put(
+            LEASES, {"apiVersion": LEASES.api_version, "kind": "Lease", "metadata": dict(place), "spec": {}}
+        )
+    settings = settings_from(IMAGES | {"KVOPERATOR_CONSENT": mode})
+    for identity in ("first", "second"):
+        leadership = Leadership(kube, identity=identity, **place)
+        await leadership.acquire()
+        assert settings.consent(is_upgraded=leadership.is_upgraded).is_enforced == is_enforced
+        await leadership.release()
