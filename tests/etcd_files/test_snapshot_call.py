@@ -104,7 +104,7 @@ def test_released_tools_save_from_a_new_member_and_restore_it(
 import sys
 from pathlib import Path
 import kvclient
-from kvtools.ctl.app import run
+from kvclient.cli.app import run
 from kvoperator.agent.main import add_commands
 from argparse import ArgumentParser
 checkout, url, data_dir, *flags = sys.argv[1:]

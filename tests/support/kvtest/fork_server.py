@@ -1,6 +1,6 @@
-"""A program that imports a member's modules once, and forks a member for each line of its input.
+"""A program that imports the modules of kvnode or kvctl once, and forks a process for each line of its input.
 
-`kvtest.forks` starts it. It prints each member's process ID, and ends with its input.
+`kvtest.forks` starts it. It prints each process's ID, and ends with its input.
 """
 
 import gc
@@ -9,6 +9,9 @@ import json
 import os
 import runpy
 import sys
+import time
+from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 #: What every member imports. None of these modules may start a thread or draw a random number.
@@ -34,20 +37,51 @@ def serve() -> dict[str, Any]:
     os._exit(0)
 
 
-def become_member(request: dict[str, Any]) -> None:
-    """Do what ``python -m kvnode`` does, with the arguments, environment and output of the request."""
-    with open(os.devnull, "rb") as nothing, open(request["log"], "ab") as log:
-        for number, file in enumerate((nothing, log, log)):
+def become(program: str, request: dict[str, Any]) -> None:
+    """Do what ``python -m program`` does, with the arguments, environment and output of the request."""
+    files = (os.devnull, "rb"), (request["output"], "ab"), (request["log"], "ab")
+    for number, (path, mode) in enumerate(files):
+        with open(path, mode) as file:
             os.dup2(file.fileno(), number)
     os.chdir(request["directory"])
     os.environ.clear()
     os.environ.update(request["environment"])
     sys.argv[1:] = request["arguments"]
-    runpy.run_module("kvnode", run_name="__main__", alter_sys=True)
+    runpy.run_module(program, run_name="__main__", alter_sys=True)
+
+
+def set_clock(ahead_s: int) -> None:
+    """Give the modules that are imported from now on a wrong wall clock."""
+    importlib.import_module("grpc.aio")  # its deadlines must agree with the clock of its C library
+    wrong = sys.modules["time"] = ModuleType("time")
+    vars(wrong).update(
+        vars(time), time=lambda: time.time() + ahead_s, time_ns=lambda: time.time_ns() + ahead_s * 10**9
+    )
+
+
+def import_kvctl() -> None:
+    """Import the modules of all commands but the console. Their names differ from release to release."""
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # as kvctl does before it imports grpc
+    root = Path(importlib.import_module("kvclient").__path__[0]).parent
+    for path in sorted([*root.glob("kvclient/**/[a-z]*.py"), *root.glob("kvtools/**/[a-z]*.py")]):
+        parts = path.relative_to(root).with_suffix("").parts
+        if not {"console", "_compat"} & set(parts):
+            importlib.import_module(".".join(parts))
+    gc.freeze()
+    gc.enable()
+
+
+def main(program: str, clock_ahead_s: int) -> None:
+    gc.disable()  # as a member does during its imports
+    if clock_ahead_s:
+        set_clock(clock_ahead_s)
+    if program == "kvclient":
+        import_kvctl()
+    else:
+        for module in MODULES:
+            importlib.import_module(module)
+    become(program, serve())
 
 
 if __name__ == "__main__":
-    gc.disable()  # as a member does during its imports
-    for module in MODULES:
-        importlib.import_module(module)
-    become_member(serve())
+    main(sys.argv[1], int(sys.argv[2]))

@@ -1,4 +1,4 @@
-"""Starts members by forking a process that has imported their modules, which is most of a start's cost.
+"""Starts members and kvctl by forking a process that has done their imports, which are most of a start.
 
 A forked member is a child of the test's process, and runs the same code as ``python -m kvnode``. But
 ``/proc`` shows another command line, environment and resident size, and the member doesn't inherit the test's
@@ -18,8 +18,9 @@ import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
-__all__ = ["ForkedMember", "is_wanted"]
+__all__ = ["ForkedMember", "ForkedProcess", "is_wanted"]
 
 #: Whether `kvtest.processes` forks members. tests/conftest.py sets it for each test.
 is_wanted = False
@@ -34,19 +35,40 @@ _servers: dict[object, subprocess.Popen[bytes]] = {}
 _forking = threading.Lock()
 
 
-class ForkedMember:
-    """A member's process, with the methods of `subprocess.Popen` that tests need."""
+class ForkedProcess:
+    """``python -m program``, with the methods of `subprocess.Popen` that tests need.
 
-    def __init__(self, arguments: Sequence[str], log: Path) -> None:
+    Args:
+        program: kvnode or kvclient.
+        output: The file for the standard output, if that is not ``log``.
+        checkout: Another checkout to take the program from.
+        clock_ahead_s: How far `time.time` and `time.time_ns` are wrong.
+        turn: Which of several equal servers forks the process.
+    """
+
+    def __init__(
+        self,
+        program: str,
+        arguments: Sequence[str],
+        log: Path,
+        *,
+        output: Path | None = None,
+        checkout: Path | None = None,
+        clock_ahead_s: int = 0,
+        turn: int = 0,
+    ) -> None:
+        environment = dict(os.environ) | ({"PYTHONPATH": str(checkout / "node")} if checkout else {})
+        self._program = program
         self.returncode: int | None = None
         self._reaping = threading.Lock()
         request = {
             "arguments": arguments,
             "log": str(log),
+            "output": str(output or log),
             "directory": os.getcwd(),
-            "environment": dict(os.environ),
+            "environment": environment,
         }
-        self.pid = _fork(json.dumps(request).encode())
+        self.pid = _fork((program, str(clock_ahead_s)), turn, request)
 
     def poll(self) -> int | None:
         with self._reaping:
@@ -59,7 +81,7 @@ class ForkedMember:
         deadline_s = time.monotonic() + (math.inf if timeout is None else timeout)
         while (code := self.poll()) is None:
             if time.monotonic() > deadline_s:
-                raise subprocess.TimeoutExpired("kvnode", timeout or 0)
+                raise subprocess.TimeoutExpired(self._program, timeout or 0)
             time.sleep(0.005)
         return code
 
@@ -75,13 +97,21 @@ class ForkedMember:
         self.send_signal(signal.SIGKILL)
 
 
-def _fork(request: bytes) -> int:
-    early = frozenset(item for item in os.environ.items() if item[0].startswith(_EARLY))
+class ForkedMember(ForkedProcess):
+    """A member of this checkout."""
+
+    def __init__(self, arguments: Sequence[str], log: Path) -> None:
+        super().__init__("kvnode", arguments, log, turn=next(_turns))
+
+
+def _fork(options: tuple[str, ...], turn: int, request: dict[str, Any]) -> int:
+    early = frozenset(item for item in request["environment"].items() if item[0].startswith(_EARLY))
     with _forking:
-        key = next(_turns), early
+        key = options, turn, early
         # A server is put back only after its answer, so that no request gets the answer to an earlier one.
         server = _servers.pop(key, None) or subprocess.Popen(
-            [sys.executable, "-P", Path(__file__).with_name("fork_server.py")],
+            [sys.executable, "-P", Path(__file__).with_name("fork_server.py"), *options],
+            env=request["environment"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
@@ -90,13 +120,13 @@ def _fork(request: bytes) -> int:
         assert server.stdout is not None
         _adopt_orphans(True)
         try:
-            server.stdin.write(request + b"\n")
+            server.stdin.write(json.dumps(request).encode() + b"\n")
             answer = server.stdout.readline()
         finally:
             _adopt_orphans(False)  # other tests' orphans would stay as zombies
         _servers[key] = server
     if not answer.strip().isdigit():
-        raise RuntimeError(f"no member was forked: {answer.decode() or 'see the error output'}")
+        raise RuntimeError(f"no process was forked: {answer.decode() or 'see the error output'}")
     return int(answer)
 
 

@@ -37,8 +37,8 @@ _EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 class Calls:
     """Calls a member's RPCs without the project's client, which changes from release to release."""
 
-    def __init__(self, channel: grpc.Channel) -> None:
-        self._channel = channel
+    def __init__(self, channel: grpc.Channel, *, waits: bool = True) -> None:
+        self._channel, self._waits = channel, waits
         self._metadata: tuple[tuple[str, str], ...] = ()
 
     def __call__(self, method: str, **fields: Any) -> Any:
@@ -46,7 +46,9 @@ class Calls:
         described = rpc.DESCRIPTOR.services_by_name[service].methods_by_name[name]
         request = getattr(rpc, described.input_type.name)(**fields)
         call = self._channel.unary_unary(f"/etcdserverpb.{method}")
-        answer = call(request.SerializeToString(), timeout=60, metadata=self._metadata, wait_for_ready=True)
+        answer = call(
+            request.SerializeToString(), timeout=60, metadata=self._metadata, wait_for_ready=self._waits
+        )
         return getattr(rpc, described.output_type.name).FromString(answer)
 
     def log_in(self, user: str) -> None:

@@ -1,0 +1,129 @@
+"""Plays a story: the kind of its source, and then events such as ``wipe`` or ``write:3``.
+
+Every event is allowed at every point, so a story stays valid when some are left out.
+"""
+
+import subprocess
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+
+import grpc
+from kvtest.bad_days.backups import Backups
+from kvtest.bad_days.past import Past
+from kvtest.bad_days.source import Source
+from kvtest.bad_days.stage import Outcome, Settings, Stage, UndecidedError
+from kvtest.bad_days.standbys import Standbys
+
+__all__ = ["SOURCES", "play"]
+
+#: With "released", everything runs the last release until the story upgrades it.
+SOURCES = ("kvcluster", "etcd", "released")
+_TIMEOUTS = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+
+
+def play(story: str, directory: Path, settings: Settings) -> Outcome:
+    """Play a story in a new directory, which gets all logs. It ends at the first broken rule."""
+    kind, *events = story.split()
+    if kind not in SOURCES:
+        raise ValueError(f"a story begins with one of {', '.join(SOURCES)}, not with {kind}")
+    directory.mkdir(parents=True)
+    stage = Stage(
+        directory, settings.released if kind == "released" else settings.former, settings.patience_s
+    )
+    stage.note(story)
+    try:
+        _World(stage, is_etcd=kind == "etcd").play([*events, "check"], goes_on=settings.former is not None)
+    except (UndecidedError, TimeoutError, subprocess.TimeoutExpired) as error:
+        stage.outcome.undecided = str(error)
+    except grpc.RpcError as error:
+        stage.outcome.undecided = f"{error.code().name}: {error.details()}"
+        stage.check("must-answer", error.code() in _TIMEOUTS, stage.outcome.undecided)
+    except ChildProcessError as error:
+        stage.check("no-crash", False, error)
+    finally:
+        stage.close()
+    return stage.outcome
+
+
+class _World:
+    def __init__(self, stage: Stage, *, is_etcd: bool) -> None:
+        self._stage = stage
+        source = self._source = Source(stage, is_etcd=is_etcd)
+        backups = self._backups = Backups(stage, source)
+        standbys = self._standbys = Standbys(stage, source)
+        past = self._past = Past(stage, source, backups.folder)
+        methods = (
+            *(source.write, source.delete, source.mimic, source.lease, source.add_user, source.delete_user),
+            *(source.compact, source.pause, source.restart, source.hide, source.reveal, source.set_clock),
+            *(
+                source.wipe,
+                source.copy_disk,
+                source.roll_disk_back,
+                source.recover,
+                source.save,
+                source.restore,
+            ),
+            *(backups.back_up, backups.prune, backups.restore_source, past.undelete, past.roll_back),
+            *(standbys.switch, standbys.switch_all, standbys.break_switch, standbys.go_back),
+            *(self.settle, self.check, self.upgrade_tools, self.upgrade_source, self.upgrade_standby),
+        )
+        self._events: dict[str, Callable[..., None]] = {
+            **{method.__name__.replace("_", "-"): method for method in methods},
+            "stall-switch": partial(standbys.break_switch, freezes=True),
+            "force-switch": partial(self._on_standby, "force"),
+            "replace-copy": partial(self._on_standby, "replace_copy"),
+            "renew-standby": partial(self._on_standby, "renew"),
+            "restart-standby": partial(self._on_standby, "server.restart"),
+        }
+        for verb in ("start", "stop", "kill", "freeze", "thaw"):
+            self._events[f"{verb}-archiver"] = getattr(backups.archiver, verb)
+            self._events[f"{verb}-follower"] = partial(self._on_standby, f"follower.{verb}")
+
+    def play(self, events: list[str], *, goes_on: bool) -> None:
+        """With ``goes_on``, play to the end. An old release's common faults would hide its rare ones."""
+        if unknown := {event.partition(":")[0] for event in events} - self._events.keys():
+            raise ValueError(f"{min(unknown)} is not one of the events {', '.join(sorted(self._events))}")
+        self._source.restart()
+        seen = Counter[str]()
+        for event in events:
+            name, *arguments = event.split(":")
+            seen[name] += 1
+            # An event makes the same choices after events of other kinds were left out.
+            self._stage.random.seed(f"{event} {seen[name]}")
+            self._stage.note(event)
+            self._events[name](*arguments)
+            if self._stage.outcome.findings and not goes_on:
+                return
+
+    def _on_standby(self, method: str, name: str = "a") -> None:
+        attrgetter(method)(self._standbys[name])()
+
+    def settle(self) -> None:
+        self._backups.settle()
+        for standby in self._standbys.values():
+            standby.settle()
+        self._standbys.check()
+
+    def check(self) -> None:
+        self.settle()
+        self._backups.check()
+        self._past.check()
+
+    def upgrade_tools(self) -> None:
+        self._stage.checkout = None
+        for tool in (self._backups.archiver, *(each.follower for each in self._standbys.values())):
+            if tool.command is not None:
+                tool.kill()
+                tool.start()
+
+    def upgrade_source(self) -> None:
+        self._source.server.checkout = None
+        self._source.restart()
+
+    def upgrade_standby(self) -> None:
+        for standby in self._standbys.values():
+            standby.server.checkout = None
+            standby.server.restart()
