@@ -1,7 +1,7 @@
 """Works with snapshot files and data directories without a running cluster.
 
-This module and `dumps` import `kvnode.storage` and modules that use it only inside their functions.  So both can
-be imported where only kvcluster-client is installed, which has released them.
+This module and `dumps` import `kvnode.storage` and modules that use it only inside their functions.  So both
+can be imported where only kvcluster-client is installed, which has released them.
 """
 
 import logging
