@@ -3,6 +3,7 @@
 All calls block, and may come from several threads. The libraries are imported when they are first needed.
 """
 
+import logging
 import re
 from pathlib import Path
 
@@ -33,15 +34,16 @@ def open_store(url: str, options: StoreOptions | None = None) -> Store:
     """The store at a path, ``file:///path``, ``s3://bucket/prefix``, ``gs://...`` or ``az://container/...``.
 
     ``#``, ``?`` and ``%`` are ordinary characters, as they are for `aws s3`. Credentials come from the
-    cloud's usual environment variables, or else from the identity of the pod or the machine.
+    cloud's usual variables and files, or else from the identity of the pod or the machine.
 
     Raises:
         StoreError: the URL or an option is invalid.
     """
     scheme, separator, rest = url.partition("://")
     bucket, _, prefix = rest.partition("/")
-    # With a slash too few, the backups would go into a local folder named "s3:".
-    if url and not separator and not re.match(r"(s3|gs|az|file|https?):", url, re.I):
+    # With a slash or a colon too few, the backups would go into a local folder named "s3:" or "s3".
+    if url and not separator and not re.match(r"\s*(s3|gs|az|file|https?)(:|//)", url, re.I):
+        _check_folder(url, options or StoreOptions())
         return Folder(Path(url))
     if scheme.lower() == "file" and rest.startswith("/"):
         return Folder(Path(rest))
@@ -52,3 +54,17 @@ def open_store(url: str, options: StoreOptions | None = None) -> Store:
     raise StoreError(
         f"{url!r} is neither a folder, nor file:///path, s3://bucket, gs://bucket or az://container"
     )
+
+
+def _check_folder(path: str, options: StoreOptions) -> None:
+    """Refuse a path that probably means another place."""
+    if path.startswith("~/") and not Path(path).exists():
+        raise StoreError(f"the shell has not expanded the ~ in {path!r}; write $HOME{path[1:]}")
+    if not (options.endpoint or options.region):
+        return
+    problem = f"{path!r} is a local folder, but an endpoint or a region is only for a bucket"
+    if not path.startswith(("/", "./", "../")):
+        raise StoreError(
+            f"{problem}. Write s3://{path} (or gs://, az://) for a bucket, ./{path} for a folder"
+        )
+    logging.getLogger(__name__).warning("%s; the folder is used", problem)

@@ -196,6 +196,8 @@ class _Body:
 def _explain(url: str, verb: str, error: Exception) -> StoreError:
     """obstore's errors fill a screen. Keep the store's own words, or the innermost cause."""
     summary, _, details = str(error).partition("\n\nDebug source:")
+    if own := summary.partition(f"{StoreError.__name__}: ")[2]:  # obstore keeps only the text of our errors
+        return StoreError(f"{url} can't be {verb}: {own.strip()}")
     said = [found[1] for tag in ("Code", "Message") if (found := re.search(f"<{tag}>([^<\n]+)", summary))]
     # A URL's query may hold a signature.
     cause = ": ".join(said) or " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary).split())[:500]

@@ -1,5 +1,6 @@
 """The key of encrypted backups, in the format of age (https://age-encryption.org)."""
 
+import codecs
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -25,6 +26,9 @@ class Key:
         """Read what `age-keygen` writes: secret or public keys, one on each line, and comments."""
         import pyrage
 
+        if "\0" in text:
+            raise WrongKeyError(f"{name} is not text, or has an unknown encoding; save it as UTF-8")
+        text = text.replace("\ufeff", "")  # byte order marks, also those of joined files
         identities, recipients = [], []
         for number, line in enumerate(map(str.strip, text.splitlines()), 1):
             try:
@@ -42,10 +46,15 @@ class Key:
 
     @classmethod
     def load(cls, path: Path | str) -> Self:
+        if "AGE-SECRET-KEY-1" in str(path):  # The usual error would print the secret.
+            raise WrongKeyError("give the name of the key's file, not the key itself")
         try:
-            return cls.parse(Path(path).read_text(errors="replace"), str(path))
+            data = Path(path).read_bytes()
         except OSError as error:
             raise WrongKeyError(f"the key {path} can't be read: {error.strerror}") from error
+        # Windows PowerShell writes UTF-16 for `age-keygen > key`.
+        encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+        return cls.parse(data.decode(encoding, "replace"), str(path))
 
     @classmethod
     def generate(cls) -> Self:

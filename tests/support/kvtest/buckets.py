@@ -33,6 +33,8 @@ def use_dummy_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name)
     for name, value in CREDENTIALS.items():
         monkeypatch.setenv(name, value)
+    for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):  # The developer's may name an endpoint.
+        monkeypatch.setenv(name, os.devnull)
 
 
 class MockBucket(ThreadingHTTPServer):
