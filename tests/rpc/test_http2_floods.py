@@ -11,7 +11,6 @@ from kvnode.base.turn import CANCEL_S, Turn
 from kvnode.config.urls import parse_url
 from kvnode.rpc.held import CONNECTION_BYTES, STALLED_CHECKS
 from kvnode.rpc.http2 import frames as h2
-from kvnode.rpc.http2 import server as server_module
 from kvnode.rpc.http2.allowance import Allowance
 from kvnode.rpc.http2.frames import ErrorCode, Setting, frame, reset, settings, window_update
 from kvnode.rpc.http2.sender import ENDED_STREAMS_BYTES, PORTION_BYTES, TURN_PORTIONS, UNREPORTED_BYTES
@@ -38,8 +37,8 @@ HELD_BYTES = 4 * 2**20
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[Http2Server]:
-    async with wire_server() as serving:
+async def server(request: pytest.FixtureRequest) -> AsyncIterator[Http2Server]:
+    async with wire_server(limits=getattr(request, "param", None)) as serving:
         yield serving
 
 
@@ -603,10 +602,8 @@ async def test_a_flood_does_not_delay_connections_that_renew_leases(short_turns:
     assert short_turns.memory.held_bytes == 0
 
 
-async def test_answers_to_many_clients_are_written_in_several_turns(
-    server: Http2Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server_module, "FLUSH_S", 0.0)
+@pytest.mark.parametrize("server", [{"flush_s": 0.0}], indirect=True)
+async def test_answers_to_many_clients_are_written_in_several_turns(server: Http2Server) -> None:
     clients = [WireClient(server) for _ in range(6)]
     for client in clients:
         client.greet()

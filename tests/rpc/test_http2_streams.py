@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 
 import pytest
 from kvnode.rpc.http2 import frames as h2
-from kvnode.rpc.http2 import server as server_module
 from kvnode.rpc.http2.allowance import Allowance
 from kvnode.rpc.http2.frames import ErrorCode, Setting, frame, settings
 from kvnode.rpc.http2.server import Http2Server
@@ -35,8 +34,8 @@ INTERNAL = str(int(StatusCode.INTERNAL))
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[Http2Server]:
-    async with wire_server() as serving:
+async def server(request: pytest.FixtureRequest) -> AsyncIterator[Http2Server]:
+    async with wire_server(limits=getattr(request, "param", None)) as serving:
         yield serving
         assert serving.memory.held_bytes == 0
 
@@ -481,11 +480,9 @@ async def test_a_reader_of_much_data_may_send_many_window_updates(server: Http2S
 # Pings.
 
 
-async def test_a_ping_after_an_answer_is_answered_with_the_next_answer(
-    client: WireClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("server", [{"ping_answer_s": 3600.0}], indirect=True)
+async def test_a_ping_after_an_answer_is_answered_with_the_next_answer(client: WireClient) -> None:
     """gRPC clients ping with every answer that they read. Separate answers would double the packets."""
-    monkeypatch.setattr(server_module, "PING_ANSWER_S", 3600.0)
     await answered(client, client.call(ECHO, b"one"))
     client.pings.clear()
     client.send(frame(h2.PING, 0, 0, b"measures"))

@@ -127,17 +127,15 @@ def test_a_timeout_after_the_loss_of_the_leader_has_its_own_error():
     assert [type(result) for _, result in outcomes.results] == [LeaderFailureTimeoutError]
 
 
-def test_more_writes_than_the_limit_are_refused_at_once(monkeypatch):
-    monkeypatch.setattr(Proposals, "LIMIT_COUNT", 2)
+def test_more_writes_than_the_limit_are_refused_at_once():
     proposals, outcomes = Proposals(1, timeout_s=7), Outcomes()
-    for name in ("a", "b", "c"):
+    for name in "a" * Proposals.LIMIT_COUNT + "c":
         proposals.add(CommandKind.PUT, b"", outcomes.of(name), 0.0)
     assert [(name, type(result)) for name, result in outcomes.results] == [("c", TooManyRequestsError)]
 
 
-def test_more_bytes_than_the_limit_are_refused_until_some_are_answered(monkeypatch):
-    monkeypatch.setattr(Proposals, "LIMIT_BYTES", 100)
-    proposals, outcomes = Proposals(1, timeout_s=7), Outcomes()
+def test_more_bytes_than_the_limit_are_refused_until_some_are_answered():
+    proposals, outcomes = Proposals(1, timeout_s=7, limit_bytes=100), Outcomes()
     proposals.add(CommandKind.PUT, bytes(100), outcomes.of("a"), 0.0)
     proposals.add(CommandKind.PUT, bytes(5000), outcomes.of("b"), 0.0)
     proposals.add(CommandKind.PUT, b"", outcomes.of("small ones pass"), 0.0)
@@ -165,16 +163,16 @@ def test_ids_of_different_processes_are_different():
     assert not ours.is_local(theirs.next_id())
 
 
-def test_the_writes_of_members_have_their_own_limit(monkeypatch):
-    monkeypatch.setattr(Proposals, "LIMIT_COUNT", 1)
-    monkeypatch.setattr(Proposals, "RESERVE_COUNT", 2)
+def test_the_writes_of_members_have_their_own_limit():
     proposals, outcomes = Proposals(1, timeout_s=7), Outcomes()
-    proposals.add(CommandKind.PUT, b"", outcomes.of("a"), 0.0)
+    for _ in range(Proposals.LIMIT_COUNT):
+        proposals.add(CommandKind.PUT, b"", outcomes.of("a"), 0.0)
     proposals.add(CommandKind.PUT, b"", outcomes.of("of a client"), 0.0)
     proposals.add(CommandKind.LEASE_CHECKPOINT, b"", outcomes.of("leases"), 0.0, only_term=1)
-    proposals.add(CommandKind.ALARM, b"", outcomes.of("alarm"), 0.0, is_own=True)
+    for _ in range(Proposals.RESERVE_COUNT - 1):
+        proposals.add(CommandKind.ALARM, b"", outcomes.of("alarm"), 0.0, is_own=True)
     assert [name for name, _ in outcomes.results] == ["of a client"]
-    assert len(ids_in(proposals.take(1, 1 << 20))) == 3
+    assert len(ids_in(proposals.take(1, 1 << 20))) == Proposals.LIMIT_COUNT + Proposals.RESERVE_COUNT
     # Their number is limited, too.
     proposals.add(CommandKind.ALARM, b"", outcomes.of("one more alarm"), 0.0, is_own=True)
     assert [name for name, _ in outcomes.results] == ["of a client", "one more alarm"]

@@ -141,7 +141,7 @@ def test_after_the_stop_all_requests_fail():
 
 def test_more_reads_than_the_limit_are_refused_at_once():
     reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
-    for number in range(Reads.LIMIT_COUNT):
+    for number in range(reads.LIMIT_COUNT):
         reads.add(outcomes.of(str(number)), 0.0)
     assert outcomes.results == []
     reads.add(outcomes.of("one more"), 0.0)
@@ -152,20 +152,22 @@ def test_more_reads_than_the_limit_are_refused_at_once():
     while reads.ready:
         reads.release()
     reads.add(outcomes.of("later"), 1.0)
-    assert len(outcomes.results) == Reads.LIMIT_COUNT + 1
+    assert len(outcomes.results) == reads.LIMIT_COUNT + 1
 
 
-def test_renewals_and_probes_have_their_own_limit(monkeypatch):
-    monkeypatch.setattr(Reads, "LIMIT_COUNT", 1)
-    monkeypatch.setattr(Reads, "RESERVE_COUNT", 1)
+def test_renewals_and_probes_have_their_own_limit():
     reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
-    reads.add(outcomes.of("a"), 0.0)
+    for _ in range(reads.LIMIT_COUNT):
+        reads.add(outcomes.of("a"), 0.0)
     reads.add(outcomes.of("of a client"), 0.0)
-    reads.add(outcomes.of("renewal"), 0.0, is_urgent=True)
+    for _ in range(reads.RESERVE_COUNT):
+        reads.add(outcomes.of("renewal"), 0.0, is_urgent=True)
     assert [name for name, _ in outcomes.results] == ["of a client"]
     reads.add(outcomes.of("one more renewal"), 0.0, is_urgent=True)
     reads.confirmed(5, begun(reads))
     reads.applied(5)
+    while reads.ready:
+        reads.release()
     results = {name: type(error) for name, error in outcomes.results}
     assert results == {
         "of a client": TooManyRequestsError,
@@ -175,9 +177,9 @@ def test_renewals_and_probes_have_their_own_limit(monkeypatch):
     }
 
 
-def test_many_confirmed_reads_are_answered_over_several_turns(monkeypatch):
-    monkeypatch.setattr(Reads, "TURN_COUNT", 2)
+def test_many_confirmed_reads_are_answered_over_several_turns():
     reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
+    reads.TURN_COUNT = 2
     for name in "abcde":
         reads.add(outcomes.of(name), 0.0)
     reads.add(outcomes.of("renewal"), 0.0, is_urgent=True)

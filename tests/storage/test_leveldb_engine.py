@@ -10,10 +10,11 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from kvnode.storage import leveldb, leveldb_files
+from kvnode.storage import leveldb_files
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
@@ -128,7 +129,7 @@ def test_leveldbs_info_log_takes_little_space(tmp_path: Path) -> None:
 def test_a_full_disk_has_its_own_error_and_ends_all_writing(tmp_path: Path) -> None:
     path = tmp_path / "db"
     result = subprocess.run(
-        [sys.executable, full_disk.__file__, "leveldb", str(path), "300000"],
+        [sys.executable, "-P", full_disk.__file__, "leveldb", str(path), "300000"],
         capture_output=True,
         text=True,
         check=True,
@@ -211,9 +212,8 @@ def test_looking_up_records_to_delete_makes_leveldb_merge_no_tables(tmp_path: Pa
     assert "Compacting" not in (tmp_path / "db" / "LOG").read_text()
 
 
-def test_a_large_database_is_compacted_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leveldb, "_COMPACT_BYTES", 100_000)
-    engine = LevelDbEngine(tmp_path / "db", SMALL, create=True)
+def test_a_large_database_is_compacted_in_parts(tmp_path: Path) -> None:
+    engine = LevelDbEngine(tmp_path / "db", replace(SMALL, compact_bytes=100_000), create=True)
     for i in range(2000):
         put(engine, b"r" + i.to_bytes(8, "big"), os.urandom(500))
     put(engine, b"m", b"another record")

@@ -9,6 +9,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -32,8 +33,8 @@ Operations = list[tuple[bytes, bytes | None]]
 Contents = dict[bytes, bytes]
 
 
-def new_wal(path: Path, *, segment_bytes: int = SEGMENT_BYTES) -> WalEngine:
-    return WalEngine(path, create=True, segment_bytes=segment_bytes)
+def new_wal(path: Path, *, segment_bytes: int = SEGMENT_BYTES, **limits: int) -> WalEngine:
+    return WalEngine(path, create=True, segment_bytes=segment_bytes, **limits)
 
 
 def write(engine: WalEngine, operations: Operations, *, sync: bool = True) -> None:
@@ -247,10 +248,12 @@ def test_a_missing_log_is_damage_and_not_a_new_log(tmp_path: Path, directory: bo
 
 # Power failures.
 
+REAL_OS = SimpleNamespace(**vars(os))
+
 
 @dataclass
 class PowerLine:
-    """Replaces the module ``os`` for the log, and simulates power failures.
+    """Replaces the functions of ``os`` that the log writes with, and simulates power failures.
 
     Until a sync, the disk may have written any of the sectors, each as a whole. File names appear and
     disappear in order, as on file systems with a journal.
@@ -260,11 +263,8 @@ class PowerLine:
     happened: list[tuple[str, str, int, bytes]] = field(default_factory=list)
     _paths: dict[int, str] = field(default_factory=dict)
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(os, name)
-
-    def open(self, path: str, flags: int, *mode: int) -> int:
-        descriptor = os.open(path, flags, *mode)
+    def open(self, path: str, flags: int, *mode: int, **options: Any) -> int:
+        descriptor = REAL_OS.open(path, flags, *mode, **options)
         self._paths[descriptor] = path
         return descriptor
 
@@ -272,7 +272,7 @@ class PowerLine:
         path = self._paths[descriptor]
         if not path.endswith(".tmp"):
             self.happened.append(("write", path, at, bytes(data)))
-        return os.pwrite(descriptor, data, at)
+        return REAL_OS.pwrite(descriptor, data, at)
 
     def pwritev(self, descriptor: int, data: list[bytes], at: int, flags: int) -> int:
         written = self.pwrite(descriptor, b"".join(data), at)
@@ -284,14 +284,14 @@ class PowerLine:
         self.happened.append(("sync", self._paths[descriptor], 0, b""))
 
     def rename(self, old: str, new: str) -> None:
-        os.rename(old, new)
+        REAL_OS.rename(old, new)
         for descriptor, path in self._paths.items():
             if path == old:
                 self._paths[descriptor] = new
         self.happened.append(("create", new, 0, Path(new).read_bytes()))
 
-    def unlink(self, path: str) -> None:
-        os.unlink(path)
+    def unlink(self, path: str, **options: Any) -> None:
+        REAL_OS.unlink(path, **options)
         self.happened.append(("unlink", path, 0, b""))
 
     def lose_power(self, after: int, path: Path, chance: random.Random) -> None:
@@ -326,22 +326,24 @@ class PowerLine:
 @pytest.fixture
 def power(monkeypatch: pytest.MonkeyPatch) -> PowerLine:
     line = PowerLine()
-    monkeypatch.setattr(wal, "os", line)
+    for name in ("open", "pwrite", "pwritev", "fdatasync", "rename", "unlink"):
+        monkeypatch.setattr(os, name, getattr(line, name))
     return line
 
 
 @pytest.mark.parametrize("seed", range(12))
 def test_a_power_failure_at_any_moment_leaves_a_state_between_the_last_sync_and_the_last_write(
-    tmp_path: Path, power: PowerLine, seed: int, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, power: PowerLine, seed: int
 ) -> None:
     chance = random.Random(seed)
+    limits = {}
     if seed % 2:
         # Write records in parts, as is done for large values.
-        monkeypatch.setattr(wal, "_LONG_BYTES", 100)
+        limits["long_bytes"] = 100
     if seed % 3:
         # Write zeros ahead several times in each segment.
-        monkeypatch.setattr(wal, "_ZEROS", bytes(700))
-    engine = new_wal(tmp_path / "log")
+        limits["padding_bytes"] = 700
+    engine = new_wal(tmp_path / "log", **limits)
     states: list[Contents] = [{}]
     #: For each state: how much had happened when its write began, and when its sync had returned.
     begun, synced = [0], [len(power.happened)]
@@ -500,7 +502,8 @@ def test_after_a_failed_sync_nothing_more_is_written(
         attempts.append(descriptor)
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(power, "fdatasync", fail)
+    for each in (power, os):
+        monkeypatch.setattr(each, "fdatasync", fail)
     with pytest.raises(StorageError, match="Input/output error"):
         write(engine, [(b"b", b"2")])
     for sync in (True, False):
@@ -517,7 +520,7 @@ def test_without_support_for_synced_writes_each_write_is_followed_by_a_sync(
     def refuse(*_: object) -> int:
         raise OSError(95, "Operation not supported")
 
-    monkeypatch.setattr(power, "pwritev", refuse)
+    monkeypatch.setattr(os, "pwritev", refuse)
     engine = new_wal(tmp_path / "log")
     for number in range(3):
         write(engine, [(b"%d" % number, b"v")])
@@ -533,7 +536,7 @@ def test_a_full_disk_has_its_own_error_and_ends_all_writing(
 ) -> None:
     path = tmp_path / "log"
     result = subprocess.run(
-        [sys.executable, full_disk.__file__, "wal", str(path), str(limit_bytes)],
+        [sys.executable, "-P", full_disk.__file__, "wal", str(path), str(limit_bytes)],
         capture_output=True,
         text=True,
         check=True,
@@ -665,7 +668,7 @@ def test_closing_waits_for_the_write_that_is_under_way(
         assert go_on.wait(30)
         return plain_write(descriptor, data, at, flags)
 
-    monkeypatch.setattr(power, "pwritev", slow)
+    monkeypatch.setattr(os, "pwritev", slow)
     writer = threading.Thread(target=write, args=(engine, [(b"a", b"1")]))
     writer.start()
     assert begun.wait(30)

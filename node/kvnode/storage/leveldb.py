@@ -65,8 +65,6 @@ _MIB: Final = 1 << 20
 #: Before and after every key: keys start with an ASCII letter.
 _BEFORE_ALL_KEYS: Final = b"\0"
 _AFTER_ALL_KEYS: Final = b"\xff" * 8
-#: A manual compaction covers about this many bytes at a time.
-_COMPACT_BYTES: Final = 64 * _MIB
 _MAX_COMPACT_PARTS: Final = 64
 #: Besides the requested range, LevelDB may rewrite ten more tables.  The Raft log grows meanwhile, too.
 _REWRITE_MARGIN_BYTES: Final = 160 * _MIB
@@ -86,6 +84,8 @@ class LevelDbOptions:
     max_open_files: int
     #: 10 bits a key give 1 % false positives.  0 means no filter.
     bloom_bits_per_key: int
+    #: A manual compaction covers about this many bytes at a time.
+    compact_bytes: int = 64 * _MIB
 
 
 #: The state: inserts in key order, point reads by exact revision, scans for watches.
@@ -191,6 +191,7 @@ class LevelDbEngine(LevelDbView):
     """
 
     __slots__ = (
+        "_compact_bytes",
         "_db",
         "_deleted_at",
         "_failure",
@@ -218,6 +219,7 @@ class LevelDbEngine(LevelDbView):
         super().__init__(str(path), self._db, InUse(str(path)), values)
         self._write_batch = self._db.write_batch
         self._write_buffer_bytes = options.write_buffer_bytes
+        self._compact_bytes = options.compact_bytes
         self._failure: str | None = None
         #: Gets the duration of each write, in seconds.
         self.on_write: Callable[[float], None] | None = None
@@ -486,7 +488,7 @@ class LevelDbEngine(LevelDbView):
 
         In a state database, that is the prefix of revisions, which are nearly all of its records.
         """
-        parts = min(self.approximate_size_bytes() // _COMPACT_BYTES, _MAX_COMPACT_PARTS)
+        parts = min(self.approximate_size_bytes() // self._compact_bytes, _MAX_COMPACT_PARTS)
         if parts < 2:
             return []
         last = next(self.iterate(start, stop, reverse=True, include_value=False), None)

@@ -98,7 +98,7 @@ _MAX_PARTS: Final = 512
 #: time of a short sync.  So a synced record that enters unwritten space is followed by zeros, which the next
 #: records overwrite.  Larger records get no zeros, because writing everything twice would cost them more.
 _MAX_PADDED_BYTES: Final = 32 << 10
-_ZEROS: Final = bytes(256 << 10)
+_PADDING_BYTES: Final = 256 << 10
 #: Attempts to list and open the segments, because another process may delete some meanwhile.
 _MAX_TRIES: Final = 20
 
@@ -124,9 +124,20 @@ def segment_files(directory: Path) -> list[Path]:
 class WalBatch:
     """Puts and deletes in order."""
 
-    __slots__ = ("body_bytes", "crc", "key_bytes", "keys", "parts", "sizes", "value_bytes", "values")
+    __slots__ = (
+        "_long_bytes",
+        "body_bytes",
+        "crc",
+        "key_bytes",
+        "keys",
+        "parts",
+        "sizes",
+        "value_bytes",
+        "values",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, long_bytes: int = _LONG_BYTES) -> None:
+        self._long_bytes = long_bytes
         #: One for each operation; for a deleted range: length of its start, start, stop.
         self.keys: list[bytes] = []
         self.sizes: list[int] = []
@@ -158,7 +169,7 @@ class WalBatch:
         lengths = [len(key) for key in keys]
         self.key_bytes = sum(lengths)
         parts = [struct.pack(f">{len(keys)}I{len(keys)}H", *sizes, *lengths), *keys, *self.values, _END_MARK]
-        if self.value_bytes < _LONG_BYTES or len(parts) > _MAX_PARTS:
+        if self.value_bytes < self._long_bytes or len(parts) > _MAX_PARTS:
             body = b"".join(parts)
             self.parts = [body]
             self.body_bytes = len(body)
@@ -226,6 +237,8 @@ class WalEngine:
             opens an existing one.
         segment_bytes: Size of new segments.  0 means a size that suits the disk.
         is_read_only: Only read a log that another process may be writing to.
+        long_bytes: Values of this size in all are written without joining them.
+        padding_bytes: How many zeros follow a short record that enters unwritten space.
 
     Raises:
         StorageCorruptError: Files are missing or damaged.
@@ -240,6 +253,7 @@ class WalEngine:
         "_is_writing",
         "_keys",
         "_lock",
+        "_long_bytes",
         "_places",
         "_readers",
         "_retired",
@@ -247,14 +261,24 @@ class WalEngine:
         "_segments",
         "_writes_synced",
         "_written",
+        "_zeros",
         "on_damage",
         "path",
     )
 
     def __init__(
-        self, path: str | Path, *, create: bool, segment_bytes: int = 0, is_read_only: bool = False
+        self,
+        path: str | Path,
+        *,
+        create: bool,
+        segment_bytes: int = 0,
+        is_read_only: bool = False,
+        long_bytes: int = _LONG_BYTES,
+        padding_bytes: int = _PADDING_BYTES,
     ) -> None:
         self.path = str(path)
+        self._long_bytes = long_bytes
+        self._zeros = bytes(padding_bytes)
         #: Gets errors about damaged data, in the thread that has read them.
         self.on_damage: Callable[[StorageCorruptError], None] | None = None
         self._places: dict[bytes, _Place] = {}
@@ -357,7 +381,7 @@ class WalEngine:
     # Writing.
 
     def batch(self) -> WalBatch:
-        return WalBatch()
+        return WalBatch(self._long_bytes)
 
     def write(self, batch: object, *, sync: bool = False) -> None:
         if type(batch) is not WalBatch:
@@ -450,7 +474,7 @@ class WalEngine:
         parts, end = [header, *batch.parts], at + size
         if end > segment.written_end:
             if flags & _SYNCED and size <= _MAX_PADDED_BYTES:
-                parts.append(_ZEROS[: segment.size - end])
+                parts.append(self._zeros[: segment.size - end])
                 end += len(parts[-1])
             segment.written_end = end
         self._write_at(segment, parts, end - at, at, flags)

@@ -65,10 +65,14 @@ def small_memory(total_bytes: int) -> HeldMemory:
 
 
 @asynccontextmanager
-async def wire_server(memory: HeldMemory | None = None, **config: object) -> AsyncIterator[Http2Server]:
+async def wire_server(
+    memory: HeldMemory | None = None, limits: dict[str, float] | None = None, **config: object
+) -> AsyncIterator[Http2Server]:
     """A server with the methods above. It listens on no port."""
     # An infinite time limit for a turn lets the server read everything at once, even on a busy machine.
-    server = Http2Server(local_config(**config), serve_http=_serve_http, memory=memory, turn=Turn(math.inf))
+    server = Http2Server(
+        local_config(**config), serve_http=_serve_http, memory=memory, turn=Turn(math.inf), **(limits or {})
+    )
     await server.start(
         [
             UnaryMethod(ECHO, lambda request, call: call.reply(request)),

@@ -75,6 +75,8 @@ class Http2Server(ConnectionHost):
         memory: HeldMemory | None = None,
         turn: Turn | None = None,
         opened: Mapping[Url, list[socket.socket]] | None = None,
+        flush_s: float = FLUSH_S,
+        ping_answer_s: float = PING_ANSWER_S,
     ) -> None:
         """``serve_http`` serves plain HTTP over HTTP/2, ``http1_connection`` HTTP/1.1.  None refuses it.
 
@@ -88,6 +90,8 @@ class Http2Server(ConnectionHost):
         self.turn = turn if turn is not None else this_scheduler().turn
         self._config = config
         self._loop = loop
+        self._flush_s = flush_s
+        self._ping_answer_s = ping_answer_s
         self._serve_http = serve_http if serve_http is not None else _refuse_http
         self.http1_connection = http1_connection
         self.now_s = loop.time
@@ -202,7 +206,7 @@ class Http2Server(ConnectionHost):
 
     def flush_within(self, sender: Sender) -> None:
         if not self._waiting:
-            self._loop.call_later(PING_ANSWER_S, self._flush_waiting)
+            self._loop.call_later(self._ping_answer_s, self._flush_waiting)
         self._waiting.add(sender)
 
     def _flush_waiting(self) -> None:
@@ -212,7 +216,7 @@ class Http2Server(ConnectionHost):
 
     def _flush(self) -> None:
         dirty, self._dirty = self._dirty, []
-        ends_s = time.perf_counter() + FLUSH_S
+        ends_s = time.perf_counter() + self._flush_s
         for number, sender in enumerate(dirty, 1):
             self._flush_one(sender)
             if number < len(dirty) and time.perf_counter() >= ends_s:
