@@ -10,8 +10,14 @@ unexport PYTHONDONTWRITEBYTECODE
 # Only the targets in $(VENV) are files.
 .PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' $(firstword $(MAKEFILE_LIST)))
 
-help: ## list these commands
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+FIRST_TARGETS := demo ui check test format docs reference e2e local-cluster help-all
+DESCRIBE = sed -n 's/^\('$(1)'\):.*\#\# /\1\t/p' $(firstword $(MAKEFILE_LIST)) | awk -F '\t' '{ printf "make %-16s %s\n", $$1, $$2 }'
+
+help: ## list the commands that most people need
+	@for target in $(FIRST_TARGETS); do $(call DESCRIBE,$$target); done
+
+help-all: ## list all commands: more tests, hunts, benchmarks and releases
+	@$(call DESCRIBE,'[a-z0-9-]*')
 
 # These files record what is installed. make installs again when a list of dependencies changes.
 $(VENV)/.members: pyproject.toml node/requirements.txt
@@ -39,47 +45,49 @@ ui: $(VENV)/.members ## open the console on a demo cluster with some traffic; LI
 	@PYTHONPATH=tests/support $(BIN)/python docs/tools/ui.py $(if $(LISTEN),--listen $(LISTEN))
 
 # More workers than cores: many tests wait for a timeout or a disk.
-JOBS ?= 6
-SOURCE_JOBS ?= 3
+JOBS ?= 5
 MARKS ?= not nightly
-PYTEST := $(BIN)/python -m pytest -q --numprocesses $(JOBS) --dist worksteal
+# Runs the tests that match both MARKS and the given expression. ARGS are more arguments for pytest.
+PYTEST = $(BIN)/python -m pytest -q --numprocesses $(JOBS) --dist worksteal -m '$(1)$(if $(MARKS), and ($(MARKS)))' $(ARGS)
 
 check: lint ## run lint and the fast tests
-	$(PYTEST) -m 'not slow and not nightly'
+	$(call PYTEST,not slow and not outside)
 
-# Each file runs in one of the two passes; tests/conftest.py says in which. They run side by side, because tests of
-# the first mostly wait and tests of the second mostly compute.
-test: $(VENV)/.installed ## run lint and the tests that need no Kubernetes, without the long hunts; JOBS=6 and SOURCE_JOBS=3 at a time
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint compiled
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync pass-compiled pass-source
+test: $(VENV)/.installed ## run the tests that need only Python, without the long hunts; JOBS=5 at a time
+	KVNODE_PURE=1 KVTEST_NO_SKIPS=1 $(call PYTEST,not outside)
 
-pass-compiled:
-	KVTEST_FORM=compiled $(PYTEST) -m '$(MARKS)'
+test-outside: $(VENV)/.installed ## run the tests that need etcd, kube-apiserver, helm, Chromium, Prometheus, git or root
+	$(call PYTEST,outside)
 
-pass-source:
-	KVTEST_FORM=source $(PYTEST) --numprocesses $(SOURCE_JOBS) -m '$(MARKS)'
+test-compiled: compiled ## run the member's tests on its compiled modules
+	KVTEST_FORM=compiled $(call PYTEST,member and not sources and not outside)
+
+# Earlier names.
+pass-source: test
+pass-compiled patched: test-compiled
 
 smoke: $(VENV)/.installed ## run a few tests, to see that a new environment works
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/api/test_kv_service.py tests/cli/test_node.py
 
-# The tests marked `nightly` include the second transport and all set-ups of `make setups`.
-nightly: $(VENV)/.installed ## run every test at full size and the long hunts, and go on after a failure; takes hours; needs root and Go
-	tests/kube/kube build
-	tests/kube/kube build cert-manager
-	KVTEST_THOROUGH=1 $(MAKE) --jobs 1 --keep-going MARKS= READERS=$(if $(FORMER),0,2) \
-	  test patched mutants sim requests fuzz failpoints administrator chaos moves e2e fire fresh
+NIGHTLY := PYTHONPATH=.ci $(BIN)/python -m nightly
+nightly: $(VENV)/.installed ## run every test at full size and the long hunts, for hours; PART=sim or PART=sim/2 runs a part or a slice, RECORD=1 records passes
+	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED)) $(if $(RECORD),--record)
 
-patched: compiled ## run the core's tests on the compiled modules, even those that patch
-	KVTEST_FORM=compiled $(PYTEST) -m 'not nightly' $(wildcard $(patsubst %,tests/%/test_*.py,lease mvcc raft transport))
+nightly-list: $(VENV)/.members ## list the slices of `make nightly`, and when each last passed
+	@$(NIGHTLY) list
 
-fresh: ## run `make demo` and `make check` in a clone of the last commit, on a new Debian 13; needs root
-	tests/fresh-debian 'make demo' 'make check'
+nightly-slice: $(VENV)/.installed ## run the slice of `make nightly` that the commit's hash chooses among those that have passed
+	@$(NIGHTLY) draw
+
+fresh: ## run `make demo` and `make test` in a clone of the last commit, on a new Debian 13; needs root
+	tests/fresh-debian 'make demo' 'make test'
 
 newest: ## run `make check` with the newest versions of all dependencies, in a separate environment
 	$(PYTHON) -m venv --clear build/newest
 	build/newest/bin/python -m pip install --quiet --disable-pip-version-check -e '.[dev,operator]'
 	touch build/newest/.members build/newest/.installed
 	$(MAKE) check VENV=build/newest
+	build/newest/bin/python -m pytest -q -m 'not nightly' tests/kvclient/test_client_programs.py # forks rely on grpc's internals
 
 compiled: $(VENV)/.installed ## compile the busiest modules of the member, which makes it faster; takes some minutes
 	$(BIN)/python setup.py -q compile
@@ -99,10 +107,10 @@ fuzz: $(VENV)/.installed ## pass mutated bytes to every parser of outside data; 
 	  $(if $(SEED),--seed $(SEED)) --only '$(ONLY)'
 
 failpoints: $(VENV)/.installed ## interrupt every operation of the operator at every step, in a simulated Kubernetes; ONLY='first of 5' runs one
-	PYTHONPATH=node:operator:tests/support $(BIN)/python -m kvtest.operator.failpoints --only '$(ONLY)'
+	PYTHONPATH=node:operator:tests/support $(BIN)/python -m kvtest.operator.failpoints --only '$(ONLY)' --slice $(or $(SLICE),1/1)
 
 administrator: $(VENV)/.installed ## simulate an administrator who changes the operator's objects at random; SEEDS=1000, DAYS=100: also on a real API server
-	PYTHONPATH=node:operator:tests/support $(BIN)/python -m kvtest.operator.admin --seeds $(SEEDS)
+	PYTHONPATH=node:operator:tests/support $(BIN)/python -m kvtest.operator.admin --seeds $(SEEDS) --first $(or $(FIRST),0)
 	$(if $(DAYS),KVOPERATOR_DAYS=$(DAYS) $(BIN)/python -m pytest -q tests/kvoperator/test_mistakes_on_api_server.py)
 
 lint: $(VENV)/.installed ## check format, style, types and layers
@@ -145,6 +153,10 @@ moves: compiled ## move from etcd under the load of `make chaos`, and let a stan
 	@tests/need $@ go
 	tests/kube/kube build etcd
 	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.moves --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY))
+
+bad-days: $(VENV)/.installed ## play random disasters on members, an archiver and standbys; MINUTES=10, SEED=1, FORMER=checkout to hunt in, STORY='...' repeats one
+	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.bad_days --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) \
+	  $(if $(FORMER),--former $(FORMER)) $(if $(STORY),--story '$(STORY)')
 
 e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that this starts (needs root, Go), or on the one in KUBECONFIG
 	tests/e2e/run -m '$(MARKS)'
@@ -208,7 +220,7 @@ reference: $(VENV)/.installed ## write docs/reference from the code, and record 
 pictures: $(VENV)/.installed ## draw docs/pictures from what kvnode and kvctl print in a terminal
 	PYTHONPATH=node:tests/support $(BIN)/python docs/tools/pictures.py
 
-RELEASE := PYTHONPATH=tests/support $(BIN)/python -m kvtest.distribution
+RELEASE := PYTHONPATH=.ci $(BIN)/python -m release
 release: $(VENV)/.members ## build packages, images, charts and the plugin into dist/; REGISTRY=HOST/PATH, PARTS='packages charts'
 	@$(RELEASE) build
 
@@ -232,7 +244,7 @@ lock: $(VENV)/.tools ## lock the newest versions of all dependencies by hash
 	$(LOCK) --extra operator --extra dev --output-file tests/requirements.txt
 	$(LOCK) --extra tools --constraint tests/requirements.txt --output-file tests/tools.txt
 	$(LOCK) --extra docs --constraint tests/requirements.txt --output-file docs/requirements.txt
-	$(LOCK) --extra release --constraint tests/requirements.txt --output-file tests/distribution/tools.txt
+	$(LOCK) --extra release --constraint tests/requirements.txt --output-file .ci/release/tools.txt
 	@for python in 3.11 3.12 3.13 3.14; do for processor in x86_64 aarch64; do for file in */requirements.txt tests/tools.txt; do \
 	  $(BIN)/uv pip compile --quiet --no-deps --only-binary=:all: --python-version $$python \
 	    --python-platform $$processor-manylinux_2_28 --output-file /dev/null $$file || exit 1; done; done; done # checks that all have wheels

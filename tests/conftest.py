@@ -1,19 +1,16 @@
 """Chooses the form of kvnode that tests import: its Python sources, or its compiled modules.
 
-By default it is the sources. ``make test`` runs each file once, in one of two passes. With
-``KVTEST_FORM=compiled``, the files that patch nothing run on the compiled modules that we ship. With
-``KVTEST_FORM=source``, the others run. A file that is named on the command line runs in either form.
-
-Members in other processes always use the compiled modules, if ``make compiled`` has built them.
+By default it is the sources. With ``KVTEST_FORM=compiled`` it is the compiled modules that we ship. Members
+in other processes use the compiled modules if ``make compiled`` has built them, unless KVNODE_PURE is set.
 """
 
+import contextlib
+import fcntl
+import functools
 import gc
 import os
-import re
-import shutil
 import signal
 import sys
-import sysconfig
 from collections import Counter
 from pathlib import Path
 
@@ -23,6 +20,8 @@ from hypothesis import HealthCheck, settings
 from kvtest import forks
 from kvtest.effort import IS_THOROUGH, effort
 
+pytest_plugins = [f"kvtest.suite.{name}" for name in ("costs", "outside", "patches", "slices")]
+
 FORM = os.environ.get("KVTEST_FORM", "")
 if FORM not in ("", "compiled", "source"):
     raise pytest.UsageError(f"KVTEST_FORM must be compiled or source, not {FORM}")
@@ -31,14 +30,11 @@ with MonkeyPatch.context() as patch:
     if FORM != "compiled":
         patch.setenv("KVNODE_PURE", "1")
     from kvnode.compiled import is_compiled  # the import of kvnode determines which modules are used
+    from kvtest.processes import is_real_etcd
 
 if FORM == "compiled" and not is_compiled():
-    can_compile = (
-        shutil.which(os.environ.get("CC", "cc")) and Path(sysconfig.get_path("include"), "Python.h").exists()
-    )
-    if can_compile:
-        # `make compiled` only prints a warning if the compiler fails, so that users can continue without it.
-        raise pytest.UsageError("kvnode is not compiled, although there is a compiler: see `make compiled`")
+    # `make compiled` only prints a warning if the compiler fails, so that users can continue without it.
+    raise pytest.UsageError("kvnode is not compiled, or has changed since: see the output of `make compiled`")
 
 # A shell starts background jobs with Ctrl-C ignored, and processes that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -54,22 +50,11 @@ settings.register_profile(
 )
 settings.load_profile("patient")
 
-#: Compiled code doesn't see a patch, so a test that patches could pass without testing anything.
-#: The simulation patches too.
-PATCHES = re.compile(r"setattr\(|\bmock\b|\bkvtest\.sim\b")
-#: Folders and files whose helpers patch, or that pass stand-ins where compiled code checks the exact type.
-NEED_SOURCES = {"fuzz", "kvoperator", "simulation", "test_applying.py"}
-
-
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """Leave out the files of the other pass."""
-    if not FORM or not collection_path.match("test_*.py"):
-        return None
-    parts = collection_path.relative_to(Path(__file__).parent).parts
-    needs_sources = bool(NEED_SOURCES & set(parts) or PATCHES.search(collection_path.read_text()))
-    return True if needs_sources != (FORM == "source") else None
-
-
+#: `make test-compiled` runs the tests of these folders again, on the compiled modules.
+MEMBER_FOLDERS = {
+    *("api", "apply", "auth", "cli", "etcd_files", "integration", "lease", "mvcc", "raft", "released"),
+    *("rpc", "server", "storage", "transport"),
+}
 #: The tests of these folders start clusters of processes. `make check` leaves them out.
 SLOW_FOLDERS = {"compat", "integration", "kvclient"}
 
@@ -98,6 +83,28 @@ def pytest_collection():
         gc.enable()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """Workers take turns at a file. In a new checkout, each would otherwise compile it and its imports."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        with contextlib.suppress(OSError):  # a network file system may refuse
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
+
+
+@functools.cache
+def folder_of(path: Path) -> str:
+    return path.relative_to(Path(__file__).parent).parts[0]
+
+
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    """Only the member's tests are for the compiled form."""
+    is_other = collection_path.parent == Path(__file__).parent and collection_path.name not in MEMBER_FOLDERS
+    return True if FORM == "compiled" and is_other else None
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     cases: Counter[str] = Counter()
     for item in items:
@@ -106,25 +113,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if cases[test] % sample.args[0]:
                 item.add_marker(pytest.mark.nightly)
             cases[test] += 1
-        if SLOW_FOLDERS & set(item.path.relative_to(Path(__file__).parent).parts):
+        if folder_of(item.path) in SLOW_FOLDERS:
             item.add_marker(pytest.mark.slow)
-
-
-#: Reasons that depend on the machine, and not on a program that the lab builds.
-EXPECTED_SKIPS = (
-    "this machine has no IPv6",
-    "volumes of this class can grow",
-    "an earlier test failed",
-    "can't set a memory limit",
-)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport():
-    """With KVTEST_NO_SKIPS, a skipped test fails. Otherwise a missing program would hide tests for good."""
-    report = yield
-    if report.skipped and os.environ.get("KVTEST_NO_SKIPS"):
-        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
-        if not any(expected in reason for expected in EXPECTED_SKIPS):
-            report.outcome, report.longrepr = "failed", f"unexpected skip: {reason}"
-    return report
+        if folder_of(item.path) in MEMBER_FOLDERS:
+            item.add_marker(pytest.mark.member)
+        if folder_of(item.path) == "integration" and is_real_etcd():
+            item.add_marker(pytest.mark.skip("these tests check features that only kvnode has"))

@@ -20,6 +20,7 @@ async def member() -> AsyncIterator[SecuredMember]:
         yield secured_member
 
 
+@pytest.mark.sources
 async def test_a_large_request_is_checked_only_for_valid_users(
     member: SecuredMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -280,6 +280,7 @@ async def test_an_invalid_observe_request_is_refused(served: ServedMember) -> No
     assert await call.code() is grpc.StatusCode.INTERNAL
 
 
+@pytest.mark.sources
 async def test_the_leader_among_many_keys_is_found_in_steps(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -293,6 +294,7 @@ async def test_the_leader_among_many_keys_is_found_in_steps(
     assert len(steps) >= 10
 
 
+@pytest.mark.sources
 async def test_many_observers_look_for_the_leader_in_several_turns(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

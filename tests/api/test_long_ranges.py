@@ -101,6 +101,7 @@ def record_held_bytes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return held
 
 
+@pytest.mark.sources
 async def test_a_long_range_returns_the_state_at_its_start(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,6 +134,7 @@ async def test_many_long_ranges_at_once_are_all_answered(served: ServedMember) -
 
 @pytest.mark.parametrize("revision", [0, KEYS])
 @pytest.mark.parametrize("is_in_txn", [False, True], ids=["range", "txn"])
+@pytest.mark.sources
 async def test_compactions_wait_for_a_range_that_has_begun(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch, is_in_txn: bool, revision: int
 ) -> None:
@@ -170,6 +172,7 @@ async def test_a_future_revision_is_refused(served: ServedMember) -> None:
     assert message == "etcdserver: mvcc: required revision is a future revision"
 
 
+@pytest.mark.sources
 async def test_permissions_are_checked_again_at_the_end_of_a_long_range(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +187,7 @@ async def test_permissions_are_checked_again_at_the_end_of_a_long_range(
     assert message == "etcdserver: user name is empty"
 
 
+@pytest.mark.sources
 async def test_the_memory_of_unfinished_answers_is_limited(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +203,7 @@ async def test_the_memory_of_unfinished_answers_is_limited(
 
 
 @pytest.mark.parametrize("is_in_txn", [False, True], ids=["range", "txn"])
+@pytest.mark.sources
 async def test_the_memory_of_pairs_that_are_sorted_is_limited(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch, is_in_txn: bool
 ) -> None:
@@ -248,6 +253,7 @@ async def test_a_large_answer_is_joined_in_a_thread(
 
 
 @pytest.mark.parametrize("is_in_txn", [False, True], ids=["range", "txn"])
+@pytest.mark.sources
 async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch, is_in_txn: bool
 ) -> None:
@@ -266,6 +272,7 @@ async def test_a_few_large_values_among_many_small_ones_are_read_in_slices(
     assert len(steps) >= 5
 
 
+@pytest.mark.sources
 async def test_a_large_answer_of_large_values_is_not_built_in_memory(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -280,6 +287,7 @@ async def test_a_large_answer_of_large_values_is_not_built_in_memory(
     await eventually(lambda: served.member.memory.answers.held_bytes == 0, what="nothing stays charged")
 
 
+@pytest.mark.sources
 async def test_a_range_begins_again_if_the_store_is_replaced(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -351,6 +359,7 @@ async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
     ],
     ids=["long", "short", "stream", "txn"],
 )
+@pytest.mark.sources
 async def test_puts_go_on_while_a_list_waits_for_the_disk(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch, method: str, read: Message
 ) -> None:
@@ -376,6 +385,7 @@ async def test_puts_go_on_while_a_list_waits_for_the_disk(
     assert await listing == expected
 
 
+@pytest.mark.sources
 async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -388,6 +398,7 @@ async def test_a_short_range_from_the_disk_does_not_wait_for_a_huge_one(
     assert huge.cancel(), "it was still being read"
 
 
+@pytest.mark.sources
 async def test_a_failed_prefetch_does_not_stop_later_ranges_or_compactions(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

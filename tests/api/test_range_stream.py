@@ -201,6 +201,7 @@ async def test_a_learner_streams_only_serializable_ranges(served: ServedMember) 
     assert await pieces(served, pb.RangeRequest(key=b"k", serializable=True))
 
 
+@pytest.mark.sources
 async def test_many_streams_together_read_only_a_few_slices_in_a_turn(
     monkeypatch: pytest.MonkeyPatch, slices: list[RangeRead]
 ) -> None:
@@ -221,6 +222,7 @@ async def test_many_streams_together_read_only_a_few_slices_in_a_turn(
     assert most <= 25
 
 
+@pytest.mark.sources
 async def test_a_stream_at_an_old_revision_passes_newer_keys_in_steps(slices: list[RangeRead]) -> None:
     """All at once, 200,000 of them would stop the event loop for 0.3 s."""
     async with serve(LocalMember()) as served:

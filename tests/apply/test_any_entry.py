@@ -105,6 +105,7 @@ def _put(key: bytes) -> rpc.RequestOp:
 
 
 @pytest.mark.usefixtures("broken_store")
+@pytest.mark.sources
 def test_a_command_that_fails_halfway_changes_nothing_and_the_others_are_applied():
     machine = StateMachine()
     machine.put(b"before")
@@ -148,6 +149,7 @@ def test_a_write_is_applied_even_if_its_answer_can_not_be_created(monkeypatch):
     assert machine.dump() == other.dump()
 
 
+@pytest.mark.sources
 def test_disk_errors_are_not_treated_as_broken_commands(monkeypatch):
     def fail(*_: object) -> None:
         raise StorageCorruptError("state database", "unreadable")

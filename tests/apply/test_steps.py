@@ -76,6 +76,7 @@ def read_everything(store: Store) -> list[object]:
 
 
 @pytest.mark.parametrize("request_", LONG.values(), ids=LONG)
+@pytest.mark.sources
 def test_between_the_steps_of_a_command_reads_return_the_state_before_it(
     machine: StateMachine, request_: Request
 ) -> None:
@@ -100,6 +101,7 @@ def test_between_the_steps_of_a_command_reads_return_the_state_before_it(
     assert read_everything(at_once.applier.store) == read_everything(machine.applier.store) != before
 
 
+@pytest.mark.sources
 def test_a_restart_between_steps_returns_to_the_state_before_the_command(machine: StateMachine) -> None:
     before = read_everything(machine.applier.store)
     entry = machine.entry(DELETE_ALL)
@@ -155,6 +157,7 @@ def test_a_step_handles_few_long_keys(request_: Request) -> None:
     assert len(list(machine.applier.steps([machine.entry(request_)]))) >= KEYS // 2 - 1
 
 
+@pytest.mark.sources
 def test_a_short_page_behind_many_deleted_keys_is_not_read_at_once(
     machine: StateMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +184,7 @@ def test_runs_of_sorted_keys_are_merged(monkeypatch: pytest.MonkeyPatch) -> None
     assert list(steps.sorted_in_runs(keys)) == sorted(keys)
 
 
+@pytest.mark.sources
 def test_the_responses_of_a_batch_are_limited_but_small_ones_always_fit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -186,7 +186,7 @@ def answers(address: str) -> bool:
 def test_every_exception_matches_a_block_and_ci_runs_the_make_targets() -> None:
     assert set(NOT_RUN) <= {first_line(block) for block in COMMANDS}
     commands = (ROOT / ".ci/run").read_text().splitlines()
-    assert {"make demo", "make test", "make e2e"} <= set(commands)
+    assert {"make demo", "make test", "make e2e"} <= set(map(str.strip, commands))
 
 
 @pytest.mark.parametrize("path", documents(), ids=lambda path: str(path.relative_to(ROOT)))

@@ -6,13 +6,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from kvclient.aio import Client
-from kvtest.processes import ClusterProcesses, is_real_etcd
-
-
-@pytest.fixture(autouse=True)
-def _only_ours() -> None:
-    if is_real_etcd():
-        pytest.skip("these tests check features that only kvnode has")
+from kvtest.processes import ClusterProcesses
 
 
 @pytest.fixture

@@ -87,6 +87,7 @@ def test_slices_add_up_to_the_range(history, bounds, limit, reverse):
 
 
 @given(HISTORIES, RANGES)
+@pytest.mark.sources
 def test_counts_are_exact_even_for_revisions_without_a_stored_count(history, bounds):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(key_index, "FLIPS_KEPT", 3)

@@ -5,6 +5,7 @@ from collections import Counter
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from kvnode.base.steps import Steps
 from kvnode.base.turn import TURN_S
 from kvnode.server.core.applying import Applying
@@ -14,6 +15,7 @@ from kvtest.members.local_member import local_config
 from kvtest.members.scheduling import count_time_by
 
 
+@pytest.mark.sources
 async def test_short_steps_share_a_turn_and_idle_waits_for_the_last() -> None:
     """Each turn waits for all other work of the event loop, and no other entry is applied meanwhile."""
     now_s = 0.0

@@ -15,6 +15,7 @@ from kvtest.members.scheduling import count_time_by
 from kvtest.members.state_machine import StateMachine
 
 
+@pytest.mark.sources
 async def test_many_hashes_together_read_only_a_few_slices_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """With a slice of each in every turn, 100 hashes would delay heartbeats by 0.5 s."""
     slices = 0
@@ -47,6 +48,7 @@ async def test_many_hashes_together_read_only_a_few_slices_in_a_turn(monkeypatch
     state.thread.close()
 
 
+@pytest.mark.sources
 async def test_a_compaction_before_the_first_step_does_not_change_a_hash() -> None:
     """Members with the same compact revision and different hashes would raise the CORRUPT alarm."""
     machine = StateMachine()

@@ -216,6 +216,7 @@ def test_a_damaged_snapshot_creates_nothing(snapshot: Path, tmp_path: Path, at: 
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.sources
 def test_no_member_starts_on_what_a_killed_restore_leaves(
     snapshot: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -423,6 +423,7 @@ def test_the_disk_stops_growing_if_the_history_does(
             assert engine.approximate_size_bytes() < 2 * round_bytes
 
 
+@pytest.mark.sources
 def test_the_values_of_other_commands_survive_a_broken_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -454,6 +455,7 @@ def test_the_values_of_other_commands_survive_a_broken_one(
     ],
     ids=["fast", "spinning", "network"],
 )
+@pytest.mark.sources
 def test_a_disk_gets_only_as_many_reads_as_it_handles_at_once(
     monkeypatch: pytest.MonkeyPatch, latency_s: float, seek_s: float, expected: list[int]
 ) -> None:

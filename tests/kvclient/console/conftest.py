@@ -6,6 +6,8 @@ import pytest
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 
+ETCD = program("etcd")
+needs_etcd = pytest.mark.skipif(not ETCD, reason="no etcd: `tests/kube/kube build` makes one")
 #: These run on etcd by default, and the other tests only nightly.
 ALWAYS_ON_ETCD = ("test_listings_and_scans", "test_a_write_needs", "test_the_tree_outlasts")
 
@@ -19,14 +21,12 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.nightly)
 
 
-@pytest.fixture(scope="module", params=["kvcluster", "etcd"])
+@pytest.fixture(scope="module", params=["kvcluster", pytest.param("etcd", marks=needs_etcd)])
 def new_cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Callable[..., ClusterProcesses]:
     """Makes a cluster of kvnode, and in a second run one of etcd."""
-    command = None
-    if request.param == "etcd":
-        command = [program("etcd") or pytest.skip("no etcd: `tests/kube/kube build` makes one")]
+    command = [ETCD] if request.param == "etcd" else None
     return lambda size=1, **options: ClusterProcesses(
         tmp_path_factory.mktemp(request.param), size, command=command, **options
     )

@@ -1,0 +1,1 @@
+"""The pytest plugins that decide which target runs a test, and that measure what it costs."""
