@@ -52,6 +52,7 @@ from kvtest.operator.world import (
     OperatorCrashError,
     World,
 )
+from kvtest.suite.slices import parse_slice
 
 __all__ = [
     "OPERATIONS",
@@ -844,7 +845,10 @@ def main() -> int:
     parser.add_argument(
         "--only", default="", metavar="TEXT", help="only operations whose name contains this text"
     )
-    chosen = [one for one in OPERATIONS if parser.parse_args().only in one.name]
+    parser.add_argument("--slice", type=parse_slice, default="1/1", help="K/N: every Nth one, from the Kth")
+    options = parser.parse_args()
+    number, count = options.slice
+    chosen = [one for one in OPERATIONS if options.only in one.name][number - 1 :: count]
     failed: list[tuple[Operation, Outcome]] = []
     print("| operation | effects | points | survived |\n|---|---|---|---|", flush=True)
     with ProcessPoolExecutor(initializer=logging.disable) as pool:

@@ -1,0 +1,75 @@
+"""The parts of parts.toml, and their slices."""
+
+import tomllib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[2]
+
+_PYTEST = "$VENV_PYTHON -m pytest -q --numprocesses ${JOBS:-3} --dist worksteal --slice $SLICE/$SLICES $TESTS"
+_E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/e2e/run "$@"'
+
+
+@dataclass(frozen=True)
+class Part:
+    """One table of parts.toml. ``files`` are the test files that its patterns have matched."""
+
+    name: str
+    files: Sequence[str] = ()
+    run: str = ""
+    slices: int = 1
+    prepare: str = ""
+    packages: Sequence[str] = ()
+    compiled: bool = True
+
+    @property
+    def is_on_kubernetes(self) -> bool:
+        return any(file.startswith("tests/e2e/") for file in self.files)
+
+    @property
+    def suits_ci(self) -> bool:
+        return not (self.prepare or self.packages or self.is_on_kubernetes)
+
+    @property
+    def command(self) -> str:
+        return self.run or (_E2E if self.is_on_kubernetes else _PYTEST)
+
+    @property
+    def preparation(self) -> str:
+        steps = [
+            "tests/kube/kube build" if self.files else "",
+            "make compiled" if self.compiled else "",
+            "tests/e2e/run images" if self.is_on_kubernetes else "",
+            self.prepare,
+        ]
+        return "\n".join(steps)
+
+
+class Slice(NamedTuple):
+    part: Part
+    number: int
+
+    @property
+    def name(self) -> str:
+        return f"{self.part.name}/{self.number}"
+
+
+def read_parts(table: Path) -> list[Part]:
+    left = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")}
+    parts = []
+    for name, fields in tomllib.loads(table.read_text()).items():
+        files = {file for each in fields.pop("tests", ()) for file in left if fnmatch(file, f"tests/{each}")}
+        left -= files
+        parts.append(Part(name, sorted(files), **fields))
+    return parts
+
+
+def select(parts: Sequence[Part], names: Sequence[str] = ()) -> list[Slice]:
+    """The slices with these names and those of the parts with these names; without names, all."""
+    slices = [Slice(part, number + 1) for part in parts for number in range(part.slices)]
+    if unknown := set(names) - {each.name for each in (*parts, *slices)}:
+        raise SystemExit(f"there is no part or slice {min(unknown)}: see `make nightly-list`")
+    return [each for each in slices if not names or each.name in names or each.part.name in names]

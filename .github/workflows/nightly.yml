@@ -1,0 +1,54 @@
+# Runs every part of `make nightly` on a machine of its own, with new seeds.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call: # the release waits for all parts
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          parts=$(PYTHONPATH=.ci python3 -m nightly matrix)
+          echo "parts=$parts" >> "$GITHUB_OUTPUT"
+
+  part:
+    name: ${{ matrix.part }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    env:
+      PART: ${{ matrix.part }}
+      SEED: ${{ github.run_number }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # .ci/run needs root on Debian. The lab makes network namespaces, and its overlays can't lie on the container's own.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes: [/var/tmp, /var/lib/containers]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # tests run earlier releases
+      - run: |
+          git config --system --add safe.directory "$PWD"
+          apt-get update -qq
+          apt-get install -y -qq python3-venv python3-dev
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run packages nightly

@@ -1,0 +1,99 @@
+"""`make nightly` leaves no test out, and CI draws only slices that have passed."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+from kvtest.documents import ROOT
+from nightly.__main__ import Runner
+from nightly.parts import Part, read_parts, select
+
+PARTS = read_parts(ROOT / ".ci/nightly/parts.toml")
+
+
+@pytest.fixture
+def record(tmp_path: Path) -> Path:
+    (tmp_path / "passed.json").write_text("{}")
+    return tmp_path / "passed.json"
+
+
+def part(name: str, run: str, **fields: object) -> Part:
+    return Part(name, run=run, compiled=False, **fields)
+
+
+def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Config) -> None:
+    files = [
+        path for pattern in pytestconfig.getini("python_files") for path in ROOT.glob(f"tests/**/{pattern}")
+    ]
+    assert sorted(ROOT / file for each in PARTS for file in each.files) == sorted(files)
+    for each in PARTS:
+        assert each.files or each.run, f"{each.name} has no tests"
+        assert all(("/e2e/" in file) == each.is_on_kubernetes for file in each.files)
+        assert not re.search(r"pytest.* -[mk] ", each.command), "that would leave tests out"
+        assert each.slices == 1 or not each.files or "--slice" in each.command
+
+
+def test_the_parts_call_every_hunt_and_only_targets_that_exist() -> None:
+    called = {name for each in PARTS for name in re.findall(r"make (\S+)", f"{each.run} {each.preparation}")}
+    assert called <= set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.M))
+    assert called >= {"sim", "requests", "fuzz", "failpoints", "chaos", "moves", "bad-days", "compat", "apps"}
+
+
+def test_the_recorded_slices_exist() -> None:
+    recorded = json.loads((ROOT / ".ci/nightly/passed.json").read_text())
+    assert set(recorded) <= {each.name for each in select(PARTS)}
+
+
+def test_only_passes_are_recorded_and_drawn(record: Path) -> None:
+    slices = select(
+        [
+            part("unprepared", "true", prepare="false"),
+            part("some", "[ $SLICE != 2 ]", slices=3),
+            part("demanding", "true", packages=["maven"]),
+        ]
+    )
+    assert Runner(record, "a").run(slices[-1:])
+    assert not Runner(record, "a").passed
+    assert not Runner(record, "a").draw(slices)
+    assert not Runner(record, "a").run(slices, records=True)
+    assert set(Runner(record, "a").passed) == {"some/1", "some/3", "demanding/1"}
+    drawn = [each.name for commit in "abc" for each in Runner(record, commit).draw(slices)]
+    assert drawn == ["some/1", "some/3", "some/1"]
+
+
+def test_a_slice_repeats_the_seed_of_its_pass(record: Path, tmp_path: Path) -> None:
+    parts = [part("hunt", f"echo $SEED >> {tmp_path}/seeds", slices=2)]
+    assert Runner(record, "a").run(select(parts, ["hunt"]), records=True)
+    assert Runner(record, "b").run(select(parts, ["hunt/2"]))
+    assert Runner(record, "b").run(select(parts, ["hunt/2"]), seed=0)
+    first, second, repeated, given = (tmp_path / "seeds").read_text().split()
+    assert first != second == repeated != given
+
+
+def test_a_part_that_takes_too_long_fails(record: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert not Runner(record, "a", limit_s=0.1).run(select([part("endless", "exec sleep 1000")]))
+    assert "ran past the time limit" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("name", ["nothing", "sim/0", "sim/99"])
+def test_an_unknown_name_is_refused(name: str) -> None:
+    with pytest.raises(SystemExit, match=f"no part or slice {name}"):
+        select(PARTS, [name])
+
+
+def test_ci_stops_a_stage_at_its_first_failure_and_runs_the_next(tmp_path: Path) -> None:
+    (tmp_path / "make").write_text('#!/bin/sh\necho "made $1"\n[ "$1" != demo ]\n')
+    (tmp_path / "make").chmod(0o755)
+
+    def run(*stages: str) -> tuple[int, list[str]]:
+        command = [ROOT / ".ci/run", *stages]
+        done = subprocess.run(
+            command, env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, capture_output=True, text=True
+        )
+        return done.returncode, re.findall(r"made (.*)", done.stdout)
+
+    assert run("outside") == (0, ["test-outside"])
+    assert run("demo", "outside") == (1, ["demo", "test-outside"])
+    assert run("outside", "misspelled") == (1, [])
