@@ -30,13 +30,14 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    container: python:3.11-bookworm # the plugin runs where glibc is at least as new as here
+    container: python:3.11-bookworm # with a newer glibc's headers, the wheels may need its symbols
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: git config --system --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
       - run: make release PARTS='wheels plugin'
       - uses: actions/upload-artifact@v4
         with:
@@ -107,16 +108,24 @@ jobs:
             dist/*.whl
             dist/kvcluster*.tar.gz
 
+  # PyPI lets one workflow and environment create only one new project, so each has its own environment.
   pypi:
     needs: publish
     if: vars.PUBLISH_TO_PYPI == 'true'
     runs-on: ubuntu-24.04
-    environment: pypi
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {package: kvcluster, environment: pypi}
+          - {package: kvcluster_client, environment: pypi-client}
+    environment: ${{ matrix.environment }}
     permissions:
       id-token: write
     steps:
       - uses: actions/download-artifact@v5
         with:
           name: pypi
-          path: dist
+          path: both
+      - run: mkdir dist && mv both/${{ matrix.package }}-* dist
       - uses: pypa/gh-action-pypi-publish@release/v1

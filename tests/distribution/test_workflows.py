@@ -11,13 +11,7 @@ WORKFLOWS = ROOT / ".github/workflows"
 
 
 def test_actionlint_accepts_the_workflows(need: Callable[[str], str]) -> None:
-    run(
-        need("actionlint"),
-        "-shellcheck",
-        need("shellcheck"),
-        WORKFLOWS / "release.yml",
-        WORKFLOWS / "test.yml",
-    )
+    run(need("actionlint"), "-shellcheck", need("shellcheck"), *WORKFLOWS.glob("*.yml"))
 
 
 def test_the_release_workflow_builds_every_part_once() -> None:
