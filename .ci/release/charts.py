@@ -70,7 +70,8 @@ def install_yaml(chart: Path, helm: str) -> str:
     """The chart's objects with its default values. The namespace and the CRDs come first."""
     # Without a cluster, helm assumes a Kubernetes that may be too old for the chart.
     options = ("--namespace", NAMESPACE, "--kube-version=1.34.0", "--no-hooks")
-    rendered = run(helm, "template", "kvcluster", chart, *options)
+    # This form names no user, which OpenShift would refuse. Elsewhere, the image's own user applies.
+    rendered = run(helm, "template", "kvcluster", chart, *options, "--api-versions=security.openshift.io/v1")
     objects = [each for each in yaml.load_all(rendered, Loader=yaml.CSafeLoader) if each]
     objects.sort(key=lambda each: each["kind"] != "CustomResourceDefinition")
     for each in objects:

@@ -46,6 +46,9 @@ def test_install_yaml_installs_the_operator_in_one_pass(
     )
     pod = deployment["spec"]["template"]["spec"]
     (container,) = pod["containers"]
+    security = pod["securityContext"] | container["securityContext"]
+    assert security["runAsNonRoot"]
+    assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(security), "OpenShift refuses these"
     assert container["image"] == f"{REGISTRY}/kvcluster-operator:{__version__}"
     assert {
         "name": "KVOPERATOR_NODE_IMAGE",
