@@ -29,12 +29,15 @@ RUN python3 -m pip --python /opt/kvcluster/bin/python install --no-deps /wheels/
 # The base image without what only a build needs. The next stage copies it into a single layer,
 # because removed files would still be in the layers of the base image.
 # Docker gives a new volume the owner of its mount point, so a member can write to a volume at /var/lib/kvnode.
+# Python's official image has no bytecode for the standard library, and without it every start would compile that.
 FROM ${BASE_IMAGE} AS trimmed
 RUN find / -xdev -type d \( -name pip -o -name 'pip-*' -o -name setuptools -o -name 'setuptools-*' \
       -o -name wheel -o -name 'wheel-*' -o -name ensurepip -o -name lib2to3 -o -name idlelib \) \
       -path '*/python3*' -prune -exec rm -rf {} + \
  && rm -rf /usr/bin/pip* /usr/local/bin/pip* /usr/share/python-wheels /usr/share/doc /usr/share/man \
       /usr/share/locale /var/cache/* /var/lib/apt/lists/* /tmp/* \
+ && python3 -m compileall -q -x '/(tests?|site-packages)/' \
+      "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')" \
  && echo 'kvcluster:x:65532:65532::/nonexistent:/usr/sbin/nologin' >> /etc/passwd \
  && echo 'kvcluster:x:65532:' >> /etc/group \
  && install -d -o 65532 -g 65532 -m 0700 /var/lib/kvnode

@@ -46,6 +46,7 @@ def _check(tag: str, architecture: str, *, must_be_compiled: bool) -> None:
         found = run(*inside, "dpkg", "--print-architecture").strip()
         if found != architecture:
             raise ReleaseError(f"the base image of {tag} is for {found}, not for {architecture}")
+        run(*inside, "kvctl", "--help")
         if run(*inside, "python", "-c", _PRINT_FORM).strip() != "True" and must_be_compiled:
             raise ReleaseError(
                 f"the member in {tag} is not compiled, so it is slow; UNCOMPILED={architecture} accepts that"
