@@ -1,16 +1,20 @@
 """``kubectl kv`` as a program that brings its own Python, and its manifest for krew."""
 
 import shutil
-import sys
 import tarfile
 import tomllib
 
 import yaml
 
+from release.portable import check_libraries, install
 from release.settings import ARCHITECTURES, Release, own_architecture
 from release.tools import LOCKED, ROOT, ReleaseError, emptied, python_tools, run, sha256
 from release.wheels import portable_packages
 
+#: The same as in the images.
+_PYTHON = "3.11"
+#: Every system has these, and this machine's copies may need a newer glibc.
+_OF_THE_SYSTEM = ("libstdc++.so.6", "libgcc_s.so.1")
 _START = """\
 import os
 
@@ -26,13 +30,11 @@ raise SystemExit({function}())
 
 
 def build_plugin(release: Release) -> None:
-    """Build the archive for this processor. It needs a glibc that is at least as new as this machine's."""
-    uv, work = python_tools() / "uv", emptied(release.work / "plugin")
-    run(uv, "venv", "--python", sys.executable, work / "venv")
-    install = (uv, "pip", "install", "--python", work / "venv")
-    run(*install, "--require-hashes", "--only-binary=:all:", "-r", ROOT / "node/requirements.txt")
-    run(*install, "--constraint", LOCKED, "pyinstaller")
-    run(*install, "--no-deps", *portable_packages(release).glob("kvcluster-*.whl"))
+    """Build the archive for this processor."""
+    work = emptied(release.work / "plugin")
+    install(next(portable_packages(release).glob("kvcluster-*.whl")), _PYTHON, work / "venv")
+    pip = (python_tools() / "uv", "pip", "install", "--python", work / "venv")
+    run(*pip, "--constraint", LOCKED, "pyinstaller")
 
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     module, function = scripts["kubectl-kv"].split(":")
@@ -49,6 +51,9 @@ def build_plugin(release: Release) -> None:
         cwd=work,
     )
     folder = work / "dist/kubectl-kv"
+    for name in _OF_THE_SYSTEM:
+        (folder / "_internal" / name).unlink(missing_ok=True)
+    check_libraries(folder)
     run(folder / "kubectl-kv", "--help")
     shutil.copy(ROOT / "LICENSE", folder)
     # krew refuses an archive with links.

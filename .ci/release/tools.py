@@ -3,6 +3,7 @@
 import functools
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -52,6 +53,28 @@ def install_programs() -> None:
     if not installed.exists() or installed.read_text() != PROGRAMS.read_text():
         run("micromamba", "create", "--quiet", "--yes", "--prefix", CONDA, "--file", PROGRAMS)
         shutil.copy(PROGRAMS, installed)
+
+
+def interpreter(python: str) -> str:
+    """What to give uv for a version or a path of Python.
+
+    A version comes from conda-forge, whose builds have headers and run on an old glibc. Without micromamba,
+    uv looks for it, or downloads it.
+    """
+    if not re.fullmatch(r"3\.\d+", python) or shutil.which("micromamba") is None:
+        return python
+    home = CONDA.with_name("pythons") / python
+    if not (home / "complete").exists():
+        shutil.rmtree(home, ignore_errors=True)
+        run(
+            *("micromamba", "create", "--quiet", "--yes", "--no-pyc", "--prefix", home),
+            # The plugin ships this OpenSSL, which reads its settings and CAs from PREFIX/ssl. On a user's
+            # machine, anybody could create those files below /var/tmp.
+            "--relocate-prefix=/etc",
+            *("--override-channels", "--channel=conda-forge", f"python={python}"),
+        )
+        (home / "complete").touch()
+    return str(home / "bin/python")
 
 
 @functools.cache

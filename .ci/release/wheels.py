@@ -3,14 +3,17 @@
 import functools
 import os
 import shutil
+import sys
 from pathlib import Path
 
+from release.portable import check_libraries, install
 from release.settings import Release
-from release.tools import ROOT, emptied, python_tools, run
+from release.tools import ROOT, ReleaseError, emptied, interpreter, python_tools, run
 
 #: setup.py compiles nothing if it can't find the compiler.
 NO_COMPILER = {"CC": "no-compiler"}
 SOURCES = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "node", "operator")
+_LOAD_COMPILED = "import kvnode.server.member, kvnode.rpc.http2.server; assert kvnode.compiled.is_compiled()"
 
 
 def copy_sources(target: Path) -> Path:
@@ -46,17 +49,34 @@ def build_packages(release: Release) -> None:
 
 
 def build_compiled_wheels(release: Release) -> None:
-    """Build a wheel for this processor and each Python. uv downloads a Python that is not installed."""
-    tools = python_tools()
+    """Build a wheel for this processor and each Python."""
     sdist = portable_packages(release) / f"kvcluster-{release.version}.tar.gz"
     for python in release.pythons:
-        built, tagged = emptied(release.work / "wheel"), emptied(release.work / "manylinux")
-        run(tools / "uv", "build", "--wheel", "--python", python, "--out-dir", built, sdist)
-        # PyPI refuses the tag linux_x86_64. auditwheel finds the oldest glibc that fits. It fails if the
-        # wheel has no machine code, which setup.py permits when the compiler fails.
-        repair = (tools / "auditwheel", "repair", "--wheel-dir", tagged, *built.glob("*.whl"))
-        run(*repair, PATH=f"{tools}:{os.environ['PATH']}")
-        _deliver(release, list(tagged.iterdir()))
+        print(f"  compiling for Python {python}", file=sys.stderr)
+        work = emptied(release.work / "wheel")
+        wheel = _compile(sdist, python, work)
+        install(wheel, python, work / "venv")
+        run(work / "venv/bin/python", "-I", "-c", _LOAD_COMPILED)
+        _deliver(release, [wheel])
+
+
+def _compile(sdist: Path, python: str, work: Path) -> Path:
+    tools = python_tools()
+    # Python's own command for the linker may write that Python's folder into each library.
+    linker = f"{os.environ.get('CC', 'cc')} -shared"
+    options = ("--wheel", "--python", interpreter(python), "--out-dir", work)
+    run(tools / "uv", "build", *options, sdist, LDSHARED=linker)
+    (wheel,) = work.glob("*.whl")
+    shutil.unpack_archive(wheel, work / "unpacked", "zip")
+    if not any(work.glob("unpacked/*.so")):  # setup.py goes on if the compiler fails
+        raise ReleaseError(
+            f"the wheel for Python {python} is not compiled; `pip wheel -v .` with that Python shows why"
+        )
+    check_libraries(work / "unpacked")
+    # PyPI refuses the tag linux_x86_64. auditwheel finds the oldest glibc that fits.
+    repair = (tools / "auditwheel", "repair", "--wheel-dir", work / "tagged", wheel)
+    run(*repair, PATH=f"{tools}:{os.environ['PATH']}")
+    return next(work.glob("tagged/*.whl"))
 
 
 def _deliver(release: Release, files: list[Path]) -> None:

@@ -13,10 +13,12 @@ from pathlib import Path
 
 import pytest
 import yaml
+from kvtest.certificates import TestAuthority
 from kvtest.documents import ROOT
 from kvtest.operator.apiserver import BINARIES, ApiServer
 from kvtest.ports import free_ports
-from kvtest.processes import wait_until
+from kvtest.processes import ClusterProcesses, wait_until
+from release.portable import install
 from release.settings import own_architecture
 from release.tools import run, sha256
 from release.wheels import NO_COMPILER
@@ -95,14 +97,36 @@ def check_plugin(programs: Path, kubeconfig: str) -> None:
         run(programs / "kubectl-kv", command, "--help")
 
 
-@pytest.mark.parametrize("tag", ["py3-none-any", "cp*manylinux*"], ids=["portable", "compiled"])
-def test_a_wheel(whole_dist: Path, kubeconfig: str, tag: str) -> None:
-    (wheel,) = whole_dist.glob(f"kvcluster-*-{tag}.whl")
+def test_the_portable_wheel(whole_dist: Path, kubeconfig: str) -> None:
+    (wheel,) = whole_dist.glob("kvcluster-*-py3-none-any.whl")
     programs = installed(wheel)
-    form = run(programs / "python", "-c", "from kvnode.compiled import is_compiled; print(is_compiled())")
-    assert form.strip() == str("manylinux" in tag)
     check_console(programs)
     check_plugin(programs, kubeconfig)
+
+
+def test_each_compiled_wheel_runs_three_members(whole_dist: Path, tmp_path: Path) -> None:
+    wheels = sorted(whole_dist.glob(f"kvcluster-*-cp3*manylinux*_{os.uname().machine}.whl"))
+    assert wheels
+    for wheel in wheels:
+        python = wheel.name.split("-")[2].replace("cp3", "3.")
+        install(wheel, python, tmp_path / python / "venv")
+        check_three_members(tmp_path / python / "venv/bin", tmp_path / python)
+        print(f"{wheel.name}: three members kept a write through a restart")
+
+
+def check_three_members(programs: Path, folder: Path) -> None:
+    tls = TestAuthority(folder / "ca").issue("member")
+    with ClusterProcesses(folder, 3, tls=tls, command=[str(programs / "kvnode")]) as cluster:
+        files = (f"--cacert={tls.ca_file}", f"--cert={tls.cert_file}", f"--key={tls.key_file}")
+        kvctl = (programs / "kvctl", *files, "--dial-timeout=60s", "--command-timeout=60s")
+        run(*kvctl, f"--endpoints={cluster[0].client_url}", "put", "hello", "world")
+        cluster[0].kill()
+        cluster.start()
+        for member in cluster:
+            libraries = Path(f"/proc/{member.pid}/maps").read_text()
+            assert "site-packages/kvnode__mypyc" in libraries
+            assert str(ROOT) not in libraries
+            assert run(*kvctl, f"--endpoints={member.client_url}", "get", "hello") == "hello\nworld\n"
 
 
 def test_a_git_url(kubeconfig: str) -> None:
