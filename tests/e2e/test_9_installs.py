@@ -38,11 +38,18 @@ def write_and_read(cluster: Cluster) -> None:
     assert cluster.kubernetes.execute("demo-1", "kvctl", "get", "hello").split() == ["hello", "world"]
 
 
-def test_install_yaml(release: Release, demo_elsewhere: Cluster):
+def manifests(release: Release) -> str:
+    """A release's install.yaml if the tests run its images, or else one that names the tests' images."""
+    if dist := os.environ.get("KVTEST_DIST"):
+        return (ROOT / dist / "install.yaml").read_text()
     text = install_yaml(CHART, "helm")
     for name, image in (("operator", release.operator_image), ("node", release.node_image)):
         text = text.replace(f"kvcluster-{name}:{__version__}", image)
-    operator = release.kubernetes
+    return text
+
+
+def test_install_yaml(release: Release, demo_elsewhere: Cluster):
+    text, operator = manifests(release), release.kubernetes
     try:
         operator.kubectl("apply", "--server-side", "-f", "-", stdin=text)
         operator.kubectl("rollout", "status", "deployment/kvcluster", "--timeout=120s", timeout_s=130)

@@ -1,5 +1,6 @@
 """A real Kubernetes on one machine, inside network namespaces of its own.
 
+    kube check               say why this machine can't run the lab, if it can't
     kube packages            print the Debian packages that the lab needs and the machine lacks
     kube build [etcd]        compile the control plane, etcd, helm, CoreDNS from Go modules; or etcd alone
     kube build etcd37        compile only the server of etcd 3.7
@@ -10,6 +11,7 @@
                              API server compacts it
     kube image DIR TAG [--target T] [--no-load]
                              build DIR/Dockerfile and load it into every node as TAG
+    kube load ARCHIVE TAG    load a release's OCI archive into every node as TAG
     kube build-flags         print the flags with which buildah uses the lab's base images
     kube exec CMD...         run CMD in the control plane's network namespace, KUBECONFIG set
     kube node-stop NAME      cut a node's power: its kubelet and containers are gone
@@ -23,7 +25,7 @@
     kube processes           print the lab's processes as JSON: name, pid, whether it runs, its log
     kube down                stop everything that `up` started and remove its state
 
-Needs root, Go and some Debian packages, which `packages` prints.  KUBE_DIR
+Needs root, cgroup v1 or v2, Go and some Debian packages, which `packages` prints.  KUBE_DIR
 (default /var/tmp/kube) holds the binaries and the state.  No traffic leaves the
 namespaces: they have no way out.
 """
@@ -36,7 +38,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from kubelab import addons, control_plane, images, keys, layout, network, nodes, shell
+from kubelab import addons, cgroups, control_plane, images, keys, layout, network, nodes, shell
 from kubelab.binaries import build, build_cert_manager, build_etcd, build_etcd37, missing_packages
 from kubelab.shell import LabError, say
 
@@ -49,12 +51,23 @@ def main() -> None:
         sys.exit(f"kube: {error}")
 
 
+def check() -> None:
+    """Fail if this machine can't run the lab, before anything is built for it."""
+    problem = "only root can boot nodes" if os.geteuid() != 0 else cgroups.problem()
+    if not problem and not shell.succeeds("unshare", "--net", "true"):
+        problem = "it may not create network namespaces; a container needs --privileged"
+    if problem:
+        raise LabError(
+            f"the lab can't run here: {problem}.\n"
+            "`KUBECONFIG=... make e2e` uses a Kubernetes that runs already; see tests/e2e/run."
+        )
+
+
 def up(
     node_count: int, store_command: str | None, store_members: int, compaction_interval: str = "5m"
 ) -> None:
     """Start the lab. If it already runs, stop it first."""
-    if os.geteuid() != 0:
-        raise LabError("only root can boot nodes; or name a Kubernetes that runs: KUBECONFIG=... make e2e")
+    check()
     build()
     if layout.STATE.exists():
         down()
@@ -82,7 +95,7 @@ def down() -> None:
         shell.stop(path.stem)
     for name in names:
         nodes.kill_containers(name)
-        nodes.remove_cgroups(name)
+        cgroups.remove(name)
     _unmount_below(layout.STATE)
     network.remove_network(names)
     shutil.rmtree(layout.STATE, ignore_errors=True)
@@ -128,6 +141,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     commands = parser.add_subparsers(required=True, metavar="command")
 
+    commands.add_parser("check").set_defaults(run=lambda _: check())
     commands.add_parser("packages").set_defaults(run=lambda _: print(*missing_packages()))
 
     command = commands.add_parser("build")
@@ -152,6 +166,13 @@ def _parser() -> argparse.ArgumentParser:
     command.add_argument("--build-arg", action="append", default=[])
     command.add_argument("--no-load", action="store_true", help="only build it")
     command.set_defaults(run=_build_image)
+
+    command = commands.add_parser("load")
+    command.add_argument("archive", type=Path)
+    command.add_argument("tag")
+    command.set_defaults(
+        run=lambda given: images.load_everywhere(given.tag, images.import_image(given.archive, given.tag))
+    )
 
     commands.add_parser("build-flags").set_defaults(run=lambda _: print(shlex.join(images.build_flags())))
 

@@ -66,11 +66,25 @@ def build_image(
     options += [option for argument in arguments for option in ("--build-arg", argument)]
     if target is not None:
         options += ["--target", target]
-    archive = layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
+    archive = _archive_of(tag)
     with _locked("images"):
         _build(context, tag, *options, *_own_base_images())
         _archive(tag, archive)
     return archive
+
+
+def import_image(oci_archive: Path, tag: str) -> Path:
+    """Give a release's image a name, and return an archive that nodes can load."""
+    archive = _archive_of(tag)
+    with _locked("images"):
+        image_id = run("buildah", "pull", "-q", f"oci-archive:{oci_archive}").split()[-1]
+        run("buildah", "tag", image_id, tag)
+        _archive(tag, archive)
+    return archive
+
+
+def _archive_of(tag: str) -> Path:
+    return layout.IMAGES / f"{tag.replace('/', '_').replace(':', '_')}.tar"
 
 
 def load_everywhere(tag: str, archive: Path) -> None:

@@ -8,11 +8,8 @@ import textwrap
 import time
 from pathlib import Path
 
-from kubelab import images, keys, layout, network
+from kubelab import cgroups, images, keys, layout, network
 from kubelab.shell import LabError, run, start, stop, succeeds, wait
-
-CGROUPS = Path("/sys/fs/cgroup")
-CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "systemd")
 
 
 def create_node(name: str) -> None:
@@ -29,7 +26,7 @@ def create_node(name: str) -> None:
         f"DNS:{name},IP:{layout.node_address(index)}",
     )
     keys.write_kubeconfig(name)
-    _make_cgroups(name)
+    cgroups.create(name)
     start_node(name)
 
 
@@ -112,7 +109,7 @@ def throttle_pod(uid: str, rate: str) -> None:
 
 def _processes_of(uid: str) -> list[int]:
     found = []
-    for node in (CGROUPS / "pids").glob("node-*"):
+    for node in cgroups.tree().glob("node-*"):
         # Cgroups of ended containers may vanish at any moment. os.walk tolerates this, but glob does not.
         for directory, _, files in os.walk(node):
             if f"pod{uid}" not in directory or "cgroup.procs" not in files:
@@ -126,20 +123,9 @@ def _processes_of(uid: str) -> list[int]:
     return found
 
 
-def remove_cgroups(name: str) -> None:
-    for controller in sorted(CGROUPS.glob("*")):
-        if (controller / name).is_dir():
-            below = sorted((path for path in (controller / name).rglob("*") if path.is_dir()), reverse=True)
-            for group in (*below, controller / name):
-                try:
-                    group.rmdir()
-                except OSError:
-                    continue  # a process is still ending; the empty group does no harm
-
-
 def _container_pids(name: str) -> set[int]:
     pids: set[int] = set()
-    for group in (CGROUPS / "pids" / name).rglob("cgroup.procs"):
+    for group in (cgroups.tree() / name).rglob("cgroup.procs"):
         try:
             pids.update(int(pid) for pid in group.read_text().split())
         except OSError:
@@ -153,18 +139,6 @@ def _container_pids(name: str) -> set[int]:
         if b"containerd-shim" in command and home in command:
             pids.add(int(process.name))
     return pids
-
-
-def _make_cgroups(name: str) -> None:
-    """Create the node's cgroup under each controller that this machine mounts (cgroup v1)."""
-    for controller in CONTROLLERS:
-        parent = CGROUPS / controller
-        if not parent.exists():
-            continue
-        (parent / name).mkdir(exist_ok=True)
-        if controller == "cpuset":  # no process can join an empty cpuset
-            for file in ("cpuset.cpus", "cpuset.mems"):
-                (parent / name / file).write_text((parent / file).read_text())
 
 
 def _pod_network(home: Path, index: int) -> dict[str, object]:
