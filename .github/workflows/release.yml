@@ -23,6 +23,10 @@ jobs:
     needs: settings
     uses: ./.github/workflows/test.yml
 
+  nightly:
+    needs: settings
+    uses: ./.github/workflows/nightly.yml
+
   # Each processor builds its own files, because compiling under emulation is very slow.
   programs:
     needs: settings
@@ -66,7 +70,7 @@ jobs:
           path: dist/*.oci.tar
 
   publish:
-    needs: [test, programs, images]
+    needs: [test, nightly, programs, images]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
