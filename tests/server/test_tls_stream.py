@@ -513,6 +513,7 @@ async def test_the_buffer_for_a_slow_reader_is_limited(site: Site) -> None:
         assert {"pause", "resume"} <= set(protocol.calls)
 
 
+@pytest.mark.sources
 async def test_a_handshake_that_takes_too_long_is_aborted(
     contexts: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -528,6 +529,7 @@ async def test_a_handshake_that_takes_too_long_is_aborted(
         writer.close()
 
 
+@pytest.mark.sources
 async def test_a_completed_handshake_stops_its_timer(contexts: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[Any] = []
     pair = Pair(contexts)
