@@ -1,5 +1,7 @@
 """Finds, installs and runs the tools that a release needs."""
 
+import contextlib
+import fcntl
 import functools
 import hashlib
 import os
@@ -7,6 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -46,6 +49,16 @@ def program(name: str) -> str:
     return found
 
 
+@contextlib.contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    """Without this, a second builder would delete the tools that the first is installing."""
+    folder.mkdir(parents=True, exist_ok=True)
+    with (folder / "release.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+@_locked(CONDA.parent)
 def install_programs() -> None:
     if shutil.which("micromamba") is None:
         raise ReleaseError(f"micromamba is missing; it installs the programs in {PROGRAMS}")
@@ -63,6 +76,11 @@ def interpreter(python: str) -> str:
     """
     if not re.fullmatch(r"3\.\d+", python) or shutil.which("micromamba") is None:
         return python
+    return _install_python(python)
+
+
+@_locked(CONDA.parent)
+def _install_python(python: str) -> str:
     home = CONDA.with_name("pythons") / python
     if not (home / "complete").exists():
         shutil.rmtree(home, ignore_errors=True)
@@ -78,6 +96,7 @@ def interpreter(python: str) -> str:
 
 
 @functools.cache
+@_locked(ROOT / "build")
 def python_tools() -> Path:
     """The folder with uv, auditwheel and twine, at the locked versions."""
     home = ROOT / "build/release-tools"
