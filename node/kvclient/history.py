@@ -145,9 +145,9 @@ class HistoryCalls:
         try:
             return await self.revision_at(when, timeout_s=timeout_s) + 1
         except UnknownTimeError as error:
-            if error.hole.after.revision != 1:
+            if not error.hole.precedes_all_writes:
                 raise
-            return 2  # The cluster was still empty at a later time.
+            return 2  # the revision of a cluster's first write
 
     async def stamps(
         self,

@@ -115,6 +115,11 @@ class Watcher:
         self.created: rpc_pb2.WatchResponse | None = None
         """The server's response to the creation of the watch on the current stream."""
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether a server has confirmed the watch, and its stream is not known to have ended."""
+        return self._stream is not None
+
     async def __aenter__(self) -> Self:
         try:
             await self._result(self._establish)

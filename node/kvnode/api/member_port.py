@@ -17,6 +17,7 @@ from kvnode.auth.caller import Caller
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth_changes import AuthChanges
+from kvnode.server.cluster.clock import ClusterClock
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.cluster.readers import Readers
@@ -110,6 +111,10 @@ class StatePort(Protocol):
     @property
     def quota_bytes(self) -> int | None: ...
 
+    async def written(self) -> None:
+        """Wait until no batch is open."""
+        ...
+
     async def defragment(self) -> None: ...
 
     async def hash_state(self) -> int:
@@ -133,6 +138,7 @@ class MemberPort(Protocol):
     #: Only for a cluster that follows, or is about to.
     passing: Passing
     leveling: Leveling
+    clock: ClusterClock
     reconfiguration: Reconfiguration
     readers: Readers
     leadership: Leadership

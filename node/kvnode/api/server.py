@@ -14,6 +14,7 @@ from kvnode.api.services.cluster import ClusterService
 from kvnode.api.services.election import ElectionService
 from kvnode.api.services.follow import FollowService
 from kvnode.api.services.health import HealthService
+from kvnode.api.services.history import HistoryService
 from kvnode.api.services.kv import KvService
 from kvnode.api.services.lease import LeaseService
 from kvnode.api.services.lock import LockService
@@ -52,6 +53,7 @@ class Services:
             *AuthService(gate, self._passwords).methods(),
             *HealthService(gate, self._streams).methods(),
             *FollowService(gate, self._streams).methods(),
+            *HistoryService(gate).methods(),
             *LockService(gate, queueing).methods(),
             *ElectionService(gate, self._streams, queueing).methods(),
         )

@@ -38,7 +38,8 @@ from kvnode.apply.errors import (
     NoSpaceError,
     ResponseTooLargeError,
 )
-from kvnode.apply.following import Following, FollowingError
+from kvnode.apply.following import Following
+from kvnode.apply.history import History, parse_stamp
 from kvnode.apply.levels import COMMAND_LEVELS, ClusterLevel, LevelTooLowError
 from kvnode.apply.permissions import Permissions
 from kvnode.apply.position import read_applied
@@ -55,6 +56,7 @@ from kvnode.mvcc.operations import Operations
 from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.rolling import CHECKPOINT_ENTRIES
 from kvnode.mvcc.store import Store
+from kvnode.pb.follow_pb2 import FollowState
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
     CompactionResponse,
@@ -175,6 +177,7 @@ class Applier:
             self.auth = AuthStore.open(engine)
             copying = Copying(self.store, self.lessor, self._replace_users)
             self.following = Following(self.store, self.lessor, self.auth, self._cluster, copying)
+            self.history = History(engine)
             applied = read_applied(engine)
         except _FATAL:
             raise
@@ -214,6 +217,8 @@ class Applier:
             CommandKind.LEASE_REVOKE_MANY: self._lease_revoke_many,
             CommandKind.LEASE_CHECKPOINT: self._lease_checkpoint,
             CommandKind.FOLLOW: self._follow,
+            CommandKind.STAMP: self._stamp,
+            CommandKind.END_HISTORY: self._end_history,
         }
         self._handlers.update(self._cluster.handlers())
         self._auth_commands = AuthCommands(
@@ -272,6 +277,8 @@ class Applier:
                 continue
             if 0 < limit_bytes <= store.retained_bytes - before_bytes:
                 break
+            if entry.term != term:
+                self.history.begin_term(store.writer_revision, batch)
             index, term = self._index, _ = entry.index, entry.term
             if entry.kind is EntryKind.CONF_CHANGE:
                 answers: list[tuple[int, Message | KvError]] = []
@@ -537,6 +544,7 @@ class Applier:
         if self._cluster.refuses_writes:
             return self._alarm_error()
         self.store.compact(parse(CompactionRequest, payload).revision)
+        self.history.compacted(self.store.writer_compact_revision, self._batch)
         return CompactionResponse(header=self._header()) if wants_answer else None
 
     def _lease_grant(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
@@ -585,10 +593,42 @@ class Applier:
 
     def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         self._has_followed = self.is_follow_news = True
-        return self._in_steps(self.following.steps(payload, self._batch))
+        return self._in_steps(self._follow_steps(payload))
+
+    def _follow_steps(self, payload: bytes) -> Steps[ApplyResult | None]:
+        following, store = self.following, self.store
+        phase, revision = following.writer_phase, store.writer_revision
+        result = yield from following.steps(payload, self._batch)
+        if following.writer_phase != phase:
+            self.history.end(revision, self._batch)
+        self.history.compacted(store.writer_compact_revision, self._batch)
+        return result
+
+    def _stamp(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        stamp, history, batch = parse_stamp(payload), self.history, self._batch
+        phase, revision = self.following.writer_phase, self.store.writer_revision
+        if phase != FollowState.FILLING:
+            if phase != FollowState.FOLLOWING:  # a copied change may be much older than its stamp
+                history.times.add(stamp, revision, batch, begins_history=not history.is_open)
+            if not history.is_open:
+                history.begin(stamp, self.membership.cluster_id, revision, self.auth.revision, batch)
+            elif not history.is_stamped:
+                history.name_term(stamp.term_id, batch)
+        return self._header() if wants_answer else None
+
+    def _end_history(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        self.history.end(self.store.writer_revision, self._batch)
+        return self._header() if wants_answer else None
 
     def _replace_users(self, source: AuthStore) -> None:
+        auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
         self._auth_commands.replace(source)
+        self._note_users(auth_revision, was_enabled)
+
+    def _note_users(self, auth_revision: int, was_enabled: bool) -> None:
+        """Tell the history if users have changed.  Turning auth on doesn't raise the auth revision."""
+        if self.auth.revision != auth_revision or self.auth.is_enabled != was_enabled:
+            self.history.users_changed(self.store.writer_revision, self.auth.revision, self._batch)
 
     def _gate(
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
@@ -603,9 +643,16 @@ class Applier:
         payload: bytes,
         wants_answer: bool,
     ) -> ApplyResult | None:
-        if self._cluster.is_following and kind in CHANGING_USERS:
-            return FollowingError()
-        return handler(payload, wants_answer) if self.features.allows(kind) else LevelTooLowError()
+        if not self.features.allows(kind):
+            return LevelTooLowError()
+        if kind not in CHANGING_USERS:
+            return handler(payload, wants_answer)
+        if self._cluster.is_following:
+            return self.following.refusal()
+        auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
+        result = handler(payload, wants_answer)
+        self._note_users(auth_revision, was_enabled)
+        return result
 
     def _header(self) -> ResponseHeader:
         return ResponseHeader(revision=self.store.writer_revision)
@@ -623,7 +670,7 @@ class Applier:
     def _alarm_error(self) -> KvError:
         if self._cluster.is_corrupt:
             return CorruptClusterError()
-        return FollowingError() if self._cluster.is_following else NoSpaceError()
+        return self.following.refusal() if self._cluster.is_following else NoSpaceError()
 
 
 def _is_never_local(request_id: int) -> bool:

@@ -1,20 +1,31 @@
-"""The state as a backup has it: without the source that the cluster follows, and without feature level 1.
+"""The state as a backup has it: without the source that the cluster follows, and without a feature level.
 
-A restored cluster is a new one, which must take writes.  A restore can't drop these records itself, because
-it may be that of version 0.1.0.  They would take effect only after an upgrade, on one member after another.
+A restored cluster is a new one, which must take writes and needs a history of its own.  So the history in a
+backup has ended.  A restore can't make these changes itself, because it may be that of version 0.1.0.  They
+would take effect only after an upgrade, on one member after another.
 """
 
 from collections.abc import Iterator
-from typing import Final
+from heapq import merge
 
 from kvnode.apply.following import FOLLOW_KEY
+from kvnode.apply.history import History
 from kvnode.apply.levels import LEVEL_KEY
 from kvnode.storage.engine import ReadView
-from kvnode.storage.keyspace import REVISION_PREFIX
+from kvnode.storage.keyspace import REVISION_PREFIX, is_stamp_key
+from kvnode.storage.seal import read_seal
 
 __all__ = ["BackupView"]
 
-_LEVEL_1: Final = (1).to_bytes(8, "big")
+
+class _Edits(dict[bytes, bytes | None]):
+    """Writes that never reach the engine.  None is a deletion."""
+
+    def put(self, key: bytes, value: bytes, /) -> None:
+        self[key] = value
+
+    def delete(self, key: bytes, /) -> None:
+        self[key] = None
 
 
 class BackupView:
@@ -27,10 +38,16 @@ class BackupView:
         raise TypeError("a backup can only be read in order")
 
     def iterate(self, *_: object, **__: object) -> Iterator[tuple[bytes, bytes]]:
-        records = self._view.iterate()
-        for key, value in records:
-            if not key.startswith(FOLLOW_KEY) and (key, value) != (LEVEL_KEY, _LEVEL_1):
-                yield key, value
+        edits = _Edits({LEVEL_KEY: None})
+        History(self._view).end(read_seal(self._view).revision, edits)
+        added = sorted((key, value) for key, value in edits.items() if value is not None)
+        return merge(added, self._unedited(edits))
+
+    def _unedited(self, edits: _Edits) -> Iterator[tuple[bytes, bytes]]:
+        for record in self._view.iterate():
+            key = record[0]
             if key >= REVISION_PREFIX:
-                break
-        yield from records
+                if not is_stamp_key(key):
+                    yield record
+            elif key not in edits and not key.startswith(FOLLOW_KEY):
+                yield record

@@ -80,6 +80,10 @@ class CommandKind(IntEnum):
     """A new feature level of the cluster, and the members that understand it (see ``levels``)"""
     FOLLOW = 14
     """FollowRequest (see ``following``)"""
+    STAMP = 15
+    """LeaderStamp: the time of the next commands, and the ID of the leader's term (see ``history``)"""
+    END_HISTORY = 16
+    """No payload: the cluster was recovered, and may have lost writes (see ``history``)"""
     AS_USER = 20
     """Another command on behalf of a user, whose permissions are checked at apply (see ``encode_as_user``)"""
     AUTH_ENABLE = 21

@@ -19,6 +19,7 @@ from kvnode.apply.commands import (
 from kvnode.apply.errors import MalformedCommandError
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.follow_pb2 import FollowRequest
+from kvnode.pb.history_records_pb2 import LeaderStamp
 
 __all__ = ["DecodedCommand", "decode_entry"]
 
@@ -31,6 +32,7 @@ _MESSAGES: Final[Mapping[CommandKind, type[Message]]] = {
     CommandKind.LEASE_REVOKE: pb.LeaseRevokeRequest,
     CommandKind.LEASE_CHECKPOINT: pb.LeaseCheckpointRequest,
     CommandKind.ALARM: pb.AlarmRequest,
+    CommandKind.STAMP: LeaderStamp,
     CommandKind.AUTH_ENABLE: pb.AuthEnableRequest,
     CommandKind.AUTH_DISABLE: pb.AuthDisableRequest,
     CommandKind.USER_ADD: pb.AuthUserAddRequest,

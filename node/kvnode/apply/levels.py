@@ -7,7 +7,8 @@ above its own.  So no member ever skips a command that others apply.
 
 To add a kind of command, raise ``FEATURE_LEVEL`` and list the kind in ``COMMAND_LEVELS``.  A known command
 that gets a new meaning needs a new kind.  The tools of 0.1.0 restore a snapshot of any level.  So backups
-leave out the records of level 1 (``backup_view``).  A level whose records they need must raise their version.
+have no level, and only records that older members ignore (``backup_view``).  A level whose records those
+must understand has to raise the version of snapshots.
 """
 
 import struct
@@ -39,7 +40,11 @@ __all__ = [
 FEATURE_LEVEL: Final = 2
 HISTORY_LEVEL: Final = 2
 #: The level of each kind of command that needs more than level 0.
-COMMAND_LEVELS: Final[dict[int, int]] = {CommandKind.FOLLOW: 1}
+COMMAND_LEVELS: Final[dict[int, int]] = {
+    CommandKind.FOLLOW: 1,
+    CommandKind.STAMP: HISTORY_LEVEL,
+    CommandKind.END_HISTORY: HISTORY_LEVEL,
+}
 #: The level of a membership change that adds a reader.  Version 0.1.0 skips such a change as malformed.
 READER_LEVEL: Final = 1
 

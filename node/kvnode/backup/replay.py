@@ -13,6 +13,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final
 
+from kvnode.apply.history import move_branch
 from kvnode.auth.store import ENABLED_KEY, REVISION_KEY
 from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Hash, Kind, decode_leases, decode_records
 from kvnode.mvcc.compaction import COMPACT_KEY
@@ -141,6 +142,7 @@ class Replay:
         if self.compact_revision != self._base.compact_revision:
             # The member deletes the compacted records when it starts.
             self._head[COMPACT_KEY] = self.compact_revision.to_bytes(8, "big", signed=True)
+        move_branch(self._head, self._base, self.revision)
         yield from sorted(self._head.items())
         yield from self._revisions
         if self.revision > self._base.revision:

@@ -15,6 +15,7 @@ from os.path import realpath
 from pathlib import Path
 from typing import Final
 
+from kvnode.apply.history import History
 from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
 from kvnode.backup.replay import Replay
@@ -130,6 +131,7 @@ def restore(
         def fill(engine: Engine) -> None:
             opened.load(engine)
             batch = engine.batch()
+            History(engine).end(opened.header.revision, batch)  # a backup's has ended, but not a volume's
             _replace_membership(engine, batch, cluster_id, member_ids, initial_cluster)
             batch.put(*seal_record(revision, GENESIS_INDEX, GENESIS_TERM, revision, 0))
             if mark_compacted:

@@ -204,6 +204,12 @@ class NodeConfig:
         "How long all members must have run and been connected before the cluster's feature level may rise. "
         "Until it rises, an upgrade can be rolled back.",
     )
+    max_feature_level: int = flag(
+        "-1",
+        "Keep the cluster's feature level from rising above this, so that an upgrade can be rolled back for "
+        "longer. It never lowers the level. -1 means no limit.",
+        at_least="-1",
+    )
     wait_for_fill: bool = flag(
         "false", "In a new cluster, refuse to read and write keys until `kvctl migrate` has filled it."
     )

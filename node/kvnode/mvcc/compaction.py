@@ -11,7 +11,14 @@ from kvnode.mvcc.operations import Operations
 from kvnode.mvcc.records import key_of_record
 from kvnode.mvcc.revision import MAIN_SHIFT, key_of, parse_key
 from kvnode.storage.engine import Engine, ReadView, WriteBatch
-from kvnode.storage.keyspace import is_seal_key, meta_key, revision_key, split_seal_key
+from kvnode.storage.keyspace import (
+    is_seal_key,
+    is_stamp_key,
+    meta_key,
+    revision_key,
+    split_seal_key,
+    split_stamp_key,
+)
 
 __all__ = [
     "COMPACTED_KEY",
@@ -89,7 +96,10 @@ class Compactor:
         for db_key, record, size in self._engine.outlines(start, stop):
             if is_seal_key(db_key):
                 seen += 1
-                if (revision := split_seal_key(db_key)) < current_revision:
+                if is_stamp_key(db_key):
+                    if (revision := split_stamp_key(db_key)) < target:
+                        batch.delete_record(db_key, revision, record, size)
+                elif (revision := split_seal_key(db_key)) < current_revision:
                     batch.delete_record(db_key, revision, record, size)
                 continue
             if seen >= limit:

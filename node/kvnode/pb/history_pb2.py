@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from kvnode.pb import rpc_pb2 as kvnode_dot_pb_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvnode/pb/history.proto\x12\tkvcluster\x1a\x13kvnode/pb/rpc.proto\"\xa8\x01\n\x07Lineage\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x11\n\tparent_id\x18\x02 \x01(\x06\x12\x17\n\x0f\x62ranch_revision\x18\x03 \x01(\x03\x12\x10\n\x08revision\x18\x04 \x01(\x03\x12$\n\x05terms\x18\x05 \x03(\x0b\x32\x15.kvcluster.LeaderTerm\x12-\n\rusers_changes\x18\x06 \x03(\x0b\x32\x16.kvcluster.UsersChange\"0\n\nLeaderTerm\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x16\n\x0e\x66irst_revision\x18\x02 \x01(\x03\"W\n\x0bUsersChange\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x12\x15\n\rauth_revision\x18\x04 \x01(\x04\"\x16\n\x14HistoryStatusRequest\"\x95\x01\n\x15HistoryStatusResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12#\n\x07lineage\x18\x02 \x01(\x0b\x32\x12.kvcluster.Lineage\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x12\x18\n\x10\x63ompact_revision\x18\x04 \x01(\x03\"4\n\x11RevisionAtRequest\x12\x0f\n\x07time_ms\x18\x01 \x01(\x03\x12\x0e\n\x06is_age\x18\x02 \x01(\x08\"\x84\x01\n\x12RevisionAtResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0f\n\x07time_ms\x18\x02 \x01(\x03\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x1d\n\x04hole\x18\x04 \x01(\x0b\x32\x0f.kvcluster.Hole\"\xc1\x01\n\x04Hole\x12&\n\x06reason\x18\x01 \x01(\x0e\x32\x16.kvcluster.Hole.Reason\x12$\n\x06\x62\x65\x66ore\x18\x02 \x01(\x0b\x32\x14.kvcluster.TimePoint\x12#\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32\x14.kvcluster.TimePoint\"F\n\x06Reason\x12\x10\n\x0cNOT_RECORDED\x10\x00\x12\r\n\tCOMPACTED\x10\x01\x12\x0f\n\x0bWRONG_CLOCK\x10\x02\x12\n\n\x06\x46UTURE\x10\x03\".\n\tTimePoint\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0f\n\x07time_ms\x18\x02 \x01(\x03\">\n\rStampsRequest\x12\x16\n\x0e\x66irst_revision\x18\x01 \x01(\x03\x12\x15\n\rlast_revision\x18\x02 \x01(\x03\"n\n\x0eStampsResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12 \n\x06stamps\x18\x02 \x03(\x0b\x32\x10.kvcluster.Stamp\x12\x0c\n\x04more\x18\x03 \x01(\x08\"G\n\x05Stamp\x12\x16\n\x0e\x66irst_revision\x18\x01 \x01(\x03\x12\x15\n\rlast_revision\x18\x02 \x01(\x03\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x32\xe0\x01\n\x07History\x12K\n\x06Status\x12\x1f.kvcluster.HistoryStatusRequest\x1a .kvcluster.HistoryStatusResponse\x12I\n\nRevisionAt\x12\x1c.kvcluster.RevisionAtRequest\x1a\x1d.kvcluster.RevisionAtResponse\x12=\n\x06Stamps\x12\x18.kvcluster.StampsRequest\x1a\x19.kvcluster.StampsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvnode/pb/history.proto\x12\tkvcluster\x1a\x13kvnode/pb/rpc.proto\"\xa8\x01\n\x07Lineage\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x11\n\tparent_id\x18\x02 \x01(\x06\x12\x17\n\x0f\x62ranch_revision\x18\x03 \x01(\x03\x12\x10\n\x08revision\x18\x04 \x01(\x03\x12$\n\x05terms\x18\x05 \x03(\x0b\x32\x15.kvcluster.LeaderTerm\x12-\n\rusers_changes\x18\x06 \x03(\x0b\x32\x16.kvcluster.UsersChange\"0\n\nLeaderTerm\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x16\n\x0e\x66irst_revision\x18\x02 \x01(\x03\"W\n\x0bUsersChange\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x12\x15\n\rauth_revision\x18\x04 \x01(\x04\"\x16\n\x14HistoryStatusRequest\"\x95\x01\n\x15HistoryStatusResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12#\n\x07lineage\x18\x02 \x01(\x0b\x32\x12.kvcluster.Lineage\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x12\x18\n\x10\x63ompact_revision\x18\x04 \x01(\x03\"4\n\x11RevisionAtRequest\x12\x0f\n\x07time_ms\x18\x01 \x01(\x03\x12\x0e\n\x06is_age\x18\x02 \x01(\x08\"\x84\x01\n\x12RevisionAtResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0f\n\x07time_ms\x18\x02 \x01(\x03\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x1d\n\x04hole\x18\x04 \x01(\x0b\x32\x0f.kvcluster.Hole\"\xde\x01\n\x04Hole\x12&\n\x06reason\x18\x01 \x01(\x0e\x32\x16.kvcluster.Hole.Reason\x12$\n\x06\x62\x65\x66ore\x18\x02 \x01(\x0b\x32\x14.kvcluster.TimePoint\x12#\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32\x14.kvcluster.TimePoint\x12\x1b\n\x13precedes_all_writes\x18\x04 \x01(\x08\"F\n\x06Reason\x12\x10\n\x0cNOT_RECORDED\x10\x00\x12\r\n\tCOMPACTED\x10\x01\x12\x0f\n\x0bWRONG_CLOCK\x10\x02\x12\n\n\x06\x46UTURE\x10\x03\".\n\tTimePoint\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0f\n\x07time_ms\x18\x02 \x01(\x03\">\n\rStampsRequest\x12\x16\n\x0e\x66irst_revision\x18\x01 \x01(\x03\x12\x15\n\rlast_revision\x18\x02 \x01(\x03\"n\n\x0eStampsResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12 \n\x06stamps\x18\x02 \x03(\x0b\x32\x10.kvcluster.Stamp\x12\x0c\n\x04more\x18\x03 \x01(\x08\"G\n\x05Stamp\x12\x16\n\x0e\x66irst_revision\x18\x01 \x01(\x03\x12\x15\n\rlast_revision\x18\x02 \x01(\x03\x12\x0f\n\x07time_ms\x18\x03 \x01(\x03\x32\xe0\x01\n\x07History\x12K\n\x06Status\x12\x1f.kvcluster.HistoryStatusRequest\x1a .kvcluster.HistoryStatusResponse\x12I\n\nRevisionAt\x12\x1c.kvcluster.RevisionAtRequest\x1a\x1d.kvcluster.RevisionAtResponse\x12=\n\x06Stamps\x12\x18.kvcluster.StampsRequest\x1a\x19.kvcluster.StampsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -47,17 +47,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REVISIONATRESPONSE']._serialized_start=600
   _globals['_REVISIONATRESPONSE']._serialized_end=732
   _globals['_HOLE']._serialized_start=735
-  _globals['_HOLE']._serialized_end=928
-  _globals['_HOLE_REASON']._serialized_start=858
-  _globals['_HOLE_REASON']._serialized_end=928
-  _globals['_TIMEPOINT']._serialized_start=930
-  _globals['_TIMEPOINT']._serialized_end=976
-  _globals['_STAMPSREQUEST']._serialized_start=978
-  _globals['_STAMPSREQUEST']._serialized_end=1040
-  _globals['_STAMPSRESPONSE']._serialized_start=1042
-  _globals['_STAMPSRESPONSE']._serialized_end=1152
-  _globals['_STAMP']._serialized_start=1154
-  _globals['_STAMP']._serialized_end=1225
-  _globals['_HISTORY']._serialized_start=1228
-  _globals['_HISTORY']._serialized_end=1452
+  _globals['_HOLE']._serialized_end=957
+  _globals['_HOLE_REASON']._serialized_start=887
+  _globals['_HOLE_REASON']._serialized_end=957
+  _globals['_TIMEPOINT']._serialized_start=959
+  _globals['_TIMEPOINT']._serialized_end=1005
+  _globals['_STAMPSREQUEST']._serialized_start=1007
+  _globals['_STAMPSREQUEST']._serialized_end=1069
+  _globals['_STAMPSRESPONSE']._serialized_start=1071
+  _globals['_STAMPSRESPONSE']._serialized_end=1181
+  _globals['_STAMP']._serialized_start=1183
+  _globals['_STAMP']._serialized_end=1254
+  _globals['_HISTORY']._serialized_start=1257
+  _globals['_HISTORY']._serialized_end=1481
 # @@protoc_insertion_point(module_scope)

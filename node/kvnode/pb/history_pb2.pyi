@@ -43,7 +43,7 @@ class Lineage(_message.Message):
     """The last revision."""
     @_builtins.property
     def terms(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeaderTerm]:
-        """The last 1,000 terms that made a revision, oldest first.  Each ends where the next begins."""
+        """The terms that made a revision, and then the current one; the last 1,000.  Each ends where the next begins."""
 
     @_builtins.property
     def users_changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___UsersChange]:
@@ -259,7 +259,10 @@ class Hole(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     BEFORE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
+    PRECEDES_ALL_WRITES_FIELD_NUMBER: _builtins.int
     reason: Global___Hole.Reason.ValueType
+    precedes_all_writes: _builtins.bool
+    """The cluster was still empty at the end of the hole."""
     @_builtins.property
     def before(self) -> Global___TimePoint:
         """Where the known times end and begin again.  Either may be missing."""
@@ -272,10 +275,11 @@ class Hole(_message.Message):
         reason: Global___Hole.Reason.ValueType = ...,
         before: Global___TimePoint | None = ...,
         after: Global___TimePoint | None = ...,
+        precedes_all_writes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "precedes_all_writes", b"precedes_all_writes", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,6 +18,7 @@ from kvnode.raft.config import RaftConfig
 from kvnode.raft.raw_node import RawNode
 from kvnode.raft.types import MemberId
 from kvnode.server.cluster.bootstrap import find_mismatch
+from kvnode.server.cluster.clock import ClusterClock
 from kvnode.server.cluster.joining import Joining
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
@@ -29,6 +30,7 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.reactions import Reactions
 from kvnode.server.core.replica import Replica
+from kvnode.server.core.stamper import Stamper
 from kvnode.server.core.state import State
 from kvnode.server.errors import ExitCode, StartError
 from kvnode.server.follow.passing import Passing
@@ -107,7 +109,10 @@ class Member:
 
         self.leases = Leases(config, consensus, state, calls, stats)
         self.passing = Passing(config, consensus, state, self.leases, memory.writes_bytes)
-        self.leveling = Leveling(consensus, state, transport, config.feature_level_delay_s)
+        self.leveling = Leveling(config, consensus, state, transport, calls)
+        self.clock = ClusterClock(consensus, transport, calls)
+        self._stamper = Stamper(replica, self.clock.now_ms)
+        replica.before_proposal = self._stamper.before_proposal
         self.leadership = Leadership(config, consensus, state, transport, self.leases)
         self.reconfiguration = Reconfiguration(
             config, consensus, state, transport, calls, self.leadership, self.leveling, stats
@@ -119,7 +124,7 @@ class Member:
         self._compaction = Compaction(config, consensus, state, self._saved_index, jobs, stats)
         self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)
         self._corruption = CorruptionChecks(config, consensus, state, transport, calls)
-        self._joining = Joining(config, consensus, state, self._corruption)
+        self._joining = Joining(config, consensus, state, self._corruption, self.leveling)
 
     # What services use most.
 
@@ -194,7 +199,7 @@ class Member:
         consensus.start(
             self._transport,
             Reactions(
-                tick=self.disk.tick,
+                tick=self._tick,
                 applied=self._log_compaction.applied,
                 cluster_changed=self._follow_cluster,
                 removed=self._removed,
@@ -215,6 +220,8 @@ class Member:
         start, state = self._jobs.start, self.state
         start("the first election", self.leadership.elect_first)
         start("publishing this member's name", self._joining.publish)
+        start("raising the feature level", self.leveling.raise_after_delay)
+        start("comparing clocks", self.clock.keep_right)
         start("the expiry of leases", self.leases.expire)
         start("auto-compaction", self._compaction.follow_policy)
         start("following the quota's file", partial(follow_quota_file, self.config.quota_file, self.stats))
@@ -254,6 +261,10 @@ class Member:
         await self._joining.wait()
 
     # Changes that concern several parts.
+
+    def _tick(self, elapsed_s: float) -> None:
+        self.disk.tick(elapsed_s)
+        self._stamper.tick()
 
     def _follow_cluster(self) -> None:
         """Connect to exactly the current members, and end if a majority says that this one's data differs."""

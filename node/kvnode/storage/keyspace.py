@@ -22,6 +22,7 @@ State database (contents owned by mvcc, lease and apply)::
     o <name>             role
     p <member id>        member
     r <main> <sub> [t]   a revision: serialized KeyValue; the trailing ``t`` marks a tombstone
+    r <main> fe          the time of the revisions after <main>, see ``apply.stamp_store``
     r <main> ff          seal of a batch that ended with revision <main>, see ``seal``
 """
 
@@ -49,6 +50,7 @@ __all__ = [
     "alarm_key",
     "id_of_key",
     "is_seal_key",
+    "is_stamp_key",
     "lease_key",
     "log_entry_key",
     "member_key",
@@ -60,6 +62,8 @@ __all__ = [
     "seal_key",
     "split_revision_key",
     "split_seal_key",
+    "split_stamp_key",
+    "stamp_key",
     "user_key",
 ]
 
@@ -101,6 +105,7 @@ _REVISION: Final = struct.Struct(">cQQ")
 _SEAL: Final = struct.Struct(">cQB")
 #: Sorts after every sub revision, because those begin with a zero byte.
 _SEAL_MARK: Final = 0xFF
+_STAMP_MARK: Final = 0xFE
 _SEAL_KEY_BYTES: Final = _SEAL.size
 
 _pack_id: Final = _ID.pack
@@ -139,7 +144,7 @@ def seal_key(main: int) -> bytes:
 
 
 def is_seal_key(key: bytes) -> bool:
-    """Return whether a key that begins with ``REVISION_PREFIX`` belongs to a seal."""
+    """Return whether a key that begins with ``REVISION_PREFIX`` is no change, but a seal or a stamp."""
     return len(key) == _SEAL_KEY_BYTES
 
 
@@ -154,6 +159,20 @@ def split_seal_key(key: bytes) -> int:
         if prefix == REVISION_PREFIX and mark == _SEAL_MARK:
             return int(main)
     raise ValueError(f"not the key of a seal: {key.hex()}")
+
+
+def stamp_key(main: int) -> bytes:
+    return _pack_seal(b"r", main, _STAMP_MARK)
+
+
+def is_stamp_key(key: bytes) -> bool:
+    """Return whether a key that begins with ``REVISION_PREFIX`` belongs to a stamp."""
+    return len(key) == _SEAL_KEY_BYTES and key[-1] == _STAMP_MARK
+
+
+def split_stamp_key(key: bytes) -> int:
+    """Return the revision that a stamp follows."""
+    return int(_SEAL.unpack(key)[1])
 
 
 def meta_key(name: str) -> bytes:

@@ -2,11 +2,12 @@
 
 It appends entries to its own log that remove the other members, and then treats the whole log as committed.
 Entries that may never have been committed thus become part of the state.  Some of them may have been
-acknowledged, and none contradicts one that was.
+acknowledged, and none contradicts one that was.  Others may be lost, so the cluster gets a new history.
 """
 
 import logging
 
+from kvnode.apply.commands import CommandKind, encode_command
 from kvnode.apply.membership import MemberChange, Membership, decode_member_change, encode_member_change
 from kvnode.apply.position import read_applied
 from kvnode.raft.types import (
@@ -61,9 +62,6 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
     if own.is_learner:
         promotion = MemberChange(0, ConfChangeKind.ADD_VOTER, MemberId(member_id), is_promotion=True)
         changes.insert(0, promotion._replace(is_reader=own.is_reader))
-    if not changes:
-        log.warning("--force-new-cluster has no effect: this member is already the only one")
-        return
     store = opened.log
     first, hard_state = store.last_index() + 1, store.hard_state
     entries = [
@@ -75,6 +73,9 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
         )
         for position, change in enumerate(changes)
     ]
+    # Below its feature level there is no history, and members of all versions refuse this command.
+    ending = encode_command(CommandKind.END_HISTORY, 0, b"")
+    entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, ending))
     store.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)
     log.warning(
         "--force-new-cluster: this member continues as the only one",

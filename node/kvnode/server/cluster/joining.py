@@ -7,6 +7,7 @@ import logging
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.membership import MemberAttributes, encode_member_attributes
 from kvnode.config.node import NodeConfig
+from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.upkeep.corruption import CorruptionChecks
@@ -23,12 +24,18 @@ class Joining:
     """Publishes the name and client URLs of one member."""
 
     def __init__(
-        self, config: NodeConfig, consensus: Consensus, state: State, corruption: CorruptionChecks
+        self,
+        config: NodeConfig,
+        consensus: Consensus,
+        state: State,
+        corruption: CorruptionChecks,
+        leveling: Leveling,
     ) -> None:
         self._config = config
         self._consensus = consensus
         self._state = state
         self._corruption = corruption
+        self._leveling = leveling
         self._changed = asyncio.Event()
         self._done = asyncio.Event()
 
@@ -62,6 +69,7 @@ class Joining:
                         unsubscribe()
                         self._done.set()
                         return
+                    await self._leveling.raise_in_new_cluster()
                     attributes = MemberAttributes(
                         consensus.node.member_id, name=config.name, client_urls=config.advertise_client_urls
                     )

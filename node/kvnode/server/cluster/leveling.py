@@ -1,16 +1,19 @@
-"""Raises the cluster's feature level when a command first needs it (see ``apply.levels``).
+"""Raises the cluster's feature level (see ``apply.levels``).
 
-Until then the level stays, so that an upgrade can be rolled back.  It also stays until all members have run
-for a while, because a bad version may show only then.
+A new cluster gets the highest level before it serves.  After an upgrade the level stays until all members
+have run for a while, because a bad version may show only then, and must be rolled back.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from math import ceil
 
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, LevelTooLowError, encode_level
+from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, HISTORY_LEVEL, LevelTooLowError, encode_level
+from kvnode.config.node import NodeConfig
+from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.state import State
@@ -19,17 +22,52 @@ from kvnode.status import KvError
 
 __all__ = ["Leveling"]
 
+#: How often the leader checks whether the level may rise.
+CHECK_S = 1.0
+#: How long a member may take to say whether it holds the level.
+ASK_S = 2.0
+_METHOD = "max_feature_level"
+
 log = logging.getLogger(__name__)
 
 
 class Leveling:
-    def __init__(self, consensus: Consensus, state: State, transport: PeerTransport, delay_s: float) -> None:
+    def __init__(
+        self, config: NodeConfig, consensus: Consensus, state: State, transport: PeerTransport, calls: Calls
+    ) -> None:
         self._consensus = consensus
         self._state = state
         self._transport = transport
-        self._delay_s = delay_s
+        self._delay_s = config.feature_level_delay_s
+        self._max_level = FEATURE_LEVEL if config.max_feature_level < 0 else config.max_feature_level
         self._loop = asyncio.get_running_loop()
         self._started_s = self._loop.time()
+        calls.serve(_METHOD, self._tell_max_level, needs_leader=False)
+
+    async def raise_in_new_cluster(self) -> None:
+        """Raise the level if no member has ever served.  Founders that have not started don't hold it up."""
+        if not self._is_new():
+            return
+        await self._consensus.confirm_linearizable()
+        levels = [self._transport.feature_level(member_id) for member_id in self._peer_ids()]
+        if any(level is not None and level < FEATURE_LEVEL for level in levels):
+            return
+        if not await self._hold(FEATURE_LEVEL) and self._is_new():
+            payload = encode_level(FEATURE_LEVEL, self._state.applier.membership.members)
+            await self._consensus.propose_and_wait(CommandKind.FEATURE_LEVEL, payload)
+
+    def _is_new(self) -> bool:
+        applier = self._state.applier
+        has_served = any(record.client_urls for record in applier.membership.members.values())
+        return applier.features.level < FEATURE_LEVEL and not has_served
+
+    async def raise_after_delay(self) -> None:
+        """As leader, raise the level to the highest as soon as nothing is in the way."""
+        while self._state.applier.features.level < FEATURE_LEVEL <= self._max_level:
+            await asyncio.sleep(CHECK_S)
+            if self._consensus.node.is_leader:
+                with suppress(LevelTooLowError):
+                    await self.reach(FEATURE_LEVEL, waits=True)
 
     async def allow_in_empty_cluster(self, kind: CommandKind) -> None:
         """Raise the level for a command without the delay: a cluster without data needs no way back.
@@ -42,6 +80,8 @@ class Leveling:
     async def reach(self, level: int, *, waits: bool) -> None:
         """``raise_level`` as a coroutine, which does nothing if the cluster has the level already."""
         if self._state.applier.features.level < level:
+            if obstacle := await self.obstacle(level, waits=waits):
+                raise _refusal(level, obstacle)
             raised: asyncio.Future[None] = self._loop.create_future()
             self.raise_level(level, resolver(raised), waits=waits)
             await raised
@@ -49,7 +89,7 @@ class Leveling:
     def raise_level(self, level: int, done: Callable[[KvError | None], None], *, waits: bool = True) -> None:
         """Raise the level if every member, learners included, understands it and has run for long enough."""
         if obstacle := self._obstacle(level, waits=waits):
-            done(LevelTooLowError(f"this request needs feature level {level}, but {obstacle}"))
+            done(_refusal(level, obstacle))
             return
         log.warning("raising the cluster's feature level to %d; older versions can't be members then", level)
         self._consensus.propose(
@@ -58,7 +98,39 @@ class Leveling:
             lambda outcome: done(outcome if isinstance(outcome, KvError) else None),
         )
 
+    async def obstacle(self, level: int, *, waits: bool = True) -> str:
+        """Return why the cluster can't get a level now, or nothing."""
+        try:
+            return self._obstacle(level, waits=waits) or await self._hold(level)
+        except KvError as error:
+            return f"a member doesn't answer: {error}"
+
+    async def _hold(self, level: int) -> str:
+        """Say which connected member holds the cluster below a level, if any.  Raises ``KvError``."""
+        if self._max_level < level:
+            return self._held_by(self._consensus.node.member_id, self._max_level)
+        for member_id in self._peer_ids():
+            if (self._transport.feature_level(member_id) or 0) >= HISTORY_LEVEL:  # older ones lack the flag
+                max_level = int(await self._transport.call(member_id, _METHOD, b"", ASK_S))
+                if max_level < level:
+                    return self._held_by(member_id, max_level)
+        return ""
+
+    def _held_by(self, member_id: int, max_level: int) -> str:
+        record = self._state.applier.membership.get(member_id)
+        name = record.name if record is not None and record.name else f"{member_id:x}"
+        return f"member {name} holds the level (--max-feature-level={max_level})"
+
+    async def _tell_max_level(self, payload: bytes) -> bytes:
+        return b"%d" % self._max_level
+
+    def _peer_ids(self) -> list[int]:
+        own_id = self._consensus.node.member_id
+        return [member_id for member_id in self._state.applier.membership.members if member_id != own_id]
+
     def _obstacle(self, level: int, *, waits: bool) -> str:
+        if self._max_level < level:
+            return self._held_by(self._consensus.node.member_id, self._max_level)
         newest_s = self._started_s
         for record in self._state.applier.membership.members.values():
             understood: int | None = FEATURE_LEVEL
@@ -83,3 +155,7 @@ class Leveling:
             f"all members must first run for {self._delay_s:g} s, so that an upgrade can still be rolled "
             f"back; try again in {ceil(left_s)} s (--feature-level-delay)"
         )
+
+
+def _refusal(level: int, obstacle: str) -> LevelTooLowError:
+    return LevelTooLowError(f"this request needs feature level {level}, but {obstacle}")

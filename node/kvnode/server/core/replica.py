@@ -46,6 +46,8 @@ class Replica:
         self.node = node
         self.log = log
         self.applier = applier
+        #: Called on the leader before it appends commands.  It may raise ``ProposalDroppedError``.
+        self.before_proposal: Callable[[], None] = lambda: None
         self._deferred: list[Message] = []
         #: Set while this member leads and has not started the leases' clocks; see ``Lessor.promote``.
         self._clocks_extend_s: float | None = None
@@ -65,6 +67,10 @@ class Replica:
             if self.node.lead_transferee:
                 if len(self._deferred) < self.DEFERRED_LIMIT:
                     self._deferred.append(message)
+                return
+            try:
+                self.before_proposal()
+            except ProposalDroppedError:
                 return
         self.node.step(message)
 
@@ -229,6 +235,8 @@ class Requests:
             entry_data = proposals.take(node.term, BATCH_BYTES)
             try:
                 if entry_data:
+                    if node.is_leader:
+                        self._replica.before_proposal()
                     node.propose(entry_data)
             except ProposalDroppedError:
                 proposals.dropped()

@@ -1,0 +1,121 @@
+"""Finds the revision of a time, and the times of revisions."""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import chain, pairwise
+
+from kvnode.apply.stamp_store import StoredStamp
+from kvnode.apply.time_map import TimeMap
+from kvnode.pb.history_pb2 import Hole, Stamp, TimePoint
+from kvnode.pb.history_records_pb2 import ClockRun
+from kvnode.storage.seal import FIRST_REVISION
+
+__all__ = ["TimeLookup", "whole_second"]
+
+
+def whole_second(time_ms: int) -> int:
+    return time_ms - time_ms % 1000
+
+
+class TimeLookup:
+    """Reads a time map while no batch is open.  It is valid until the next one."""
+
+    def __init__(self, times: TimeMap, revision: int, compact_revision: int) -> None:
+        self._times = times
+        self._revision = revision
+        self._compact_revision = compact_revision
+        self._runs = [times.runs[number] for number in times.trusted]
+
+    def revision_at(self, time_ms: int) -> int | Hole:
+        """Return the last revision before a whole second that has begun."""
+        runs = self._runs
+        after = bisect_left(runs, time_ms, key=lambda run: run.first_ms)
+        if after and (time_ms <= runs[after - 1].last_ms or self._is_unbroken(after)):
+            revision = self._search(runs[after - 1], time_ms)
+        elif self._begins_empty(after) and time_ms == whole_second(runs[after].first_ms):
+            revision = FIRST_REVISION
+        elif after < len(runs) and runs[after].base_revision < self._compact_revision:
+            return self._compacted()
+        else:
+            return self._hole(after)
+        return revision if revision >= self._compact_revision else self._compacted()
+
+    def stamps(self, first: int, last: int) -> Iterator[Stamp]:
+        """Yield the times of these revisions, without gaps."""
+        for run in self._runs:
+            start, end = max(first, run.base_revision + 1, self._compact_revision), min(last, self._end(run))
+            if start > end:
+                continue
+            if first < start:
+                yield Stamp(first_revision=first, last_revision=start - 1)
+            for stamp, following in pairwise(chain(self._times.stamps.since(start), [StoredStamp(end, 0)])):
+                yield Stamp(
+                    first_revision=max(start, stamp.base + 1),
+                    last_revision=min(end, following.base),
+                    time_ms=stamp.time_ms,
+                )
+                if following.base >= end:
+                    break
+            first = end + 1
+        if first <= last:
+            yield Stamp(first_revision=first, last_revision=last)
+
+    def is_trusted(self, revision: int, time_ms: int) -> bool:
+        """Return whether a trusted clock showed this time while the store was at this revision."""
+        runs = self._runs
+        first = bisect_left(runs, time_ms, key=lambda run: run.last_ms)
+        stop = bisect_left(runs, time_ms + 1, key=lambda run: run.first_ms)
+        return any(run.base_revision <= revision <= self._end(run) for run in runs[first:stop])
+
+    def _end(self, run: ClockRun) -> int:
+        return run.end_revision or self._revision
+
+    def _time_of(self, revision: int) -> int:
+        return next(self._times.stamps.since(revision)).time_ms
+
+    def _search(self, run: ClockRun, time_ms: int) -> int:
+        """Return the run's last revision before a time, or any compacted one if that is compacted."""
+        end = self._end(run)
+        base = min(max(run.base_revision, self._compact_revision - 1), end)
+        return base + bisect_left(range(base + 1, end + 1), time_ms, key=self._time_of)
+
+    def _point(self, run: ClockRun, time_ms: int) -> TimePoint:
+        return TimePoint(revision=self._search(run, whole_second(time_ms)), time_ms=whole_second(time_ms))
+
+    # These methods are about the period before the trusted run with the number ``after``.
+
+    def _untrusted(self, after: int) -> list[ClockRun]:
+        bounds = [-1, *self._times.trusted, len(self._times.runs)]
+        return self._times.runs[bounds[after] + 1 : bounds[after + 1]]
+
+    def _is_unbroken(self, after: int) -> bool:
+        """Whether the store is known to have stayed as the previous run has left it."""
+        previous = self._runs[after - 1]
+        if after == len(self._runs):
+            return not previous.end_revision
+        run = self._runs[after]
+        has_branched = any(each.begins_history for each in (*self._untrusted(after), run))
+        return previous.end_revision == run.base_revision and not has_branched
+
+    def _begins_empty(self, after: int) -> bool:
+        return after < len(self._runs) and self._runs[after].base_revision == FIRST_REVISION
+
+    def _hole(self, after: int) -> Hole:
+        runs = self._runs
+        hole = Hole(reason=Hole.WRONG_CLOCK if self._untrusted(after) else Hole.NOT_RECORDED)
+        hole.precedes_all_writes = self._begins_empty(after)
+        if after:
+            before = self._point(runs[after - 1], runs[after - 1].last_ms)
+            if before.revision >= self._compact_revision:
+                hole.before.CopyFrom(before)
+        if after < len(runs):
+            hole.after.CopyFrom(self._point(runs[after], runs[after].first_ms + 1000))
+        return hole
+
+    def _compacted(self) -> Hole:
+        oldest = self._compact_revision
+        for run in self._runs:
+            if self._end(run) >= oldest:
+                time_ms = self._time_of(oldest) if run.base_revision < oldest else run.first_ms
+                return Hole(reason=Hole.COMPACTED, after=self._point(run, time_ms + 1000))
+        return Hole(reason=Hole.COMPACTED)

@@ -1,0 +1,113 @@
+"""Records when revisions were made, and decides which of these times to trust.
+
+Stamps are grouped into runs: one leader with a clock that nobody has set.  Times never go back within a run.
+If they go back between runs, a clock was wrong.  All stamps are kept, because only a later leader may show
+which clock that was.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvnode.apply.stamp_store import StampStore, StoredStamp, Writes
+from kvnode.pb.history_records_pb2 import ClockRun, ClockRuns, LeaderStamp
+from kvnode.storage.engine import ReadView
+from kvnode.storage.keyspace import meta_key
+
+__all__ = ["SKEW_MS", "TimeMap", "trusted_runs"]
+
+#: Clocks that differ by at most this much agree.  The time then stands still instead of going back.
+SKEW_MS: Final = 1000
+#: The times of older runs are forgotten.  Each election rewrites the list, with about 30 bytes for a run.
+MAX_RUNS = 1000
+#: A time that went back by an hour has returned, if it is later found within 6 minutes of where it had been.
+_RETURN_SHARE: Final = 0.1
+_RUNS_KEY: Final = meta_key("history/runs")
+
+
+class TimeMap:
+    """The replicated times of one state.  ``time_lookup`` reads them."""
+
+    def __init__(self, view: ReadView) -> None:
+        self.stamps = StampStore(view)
+        self.runs = list(ClockRuns.FromString(view.get(_RUNS_KEY) or b"").runs)
+        if self.time_ms:
+            self.runs[-1].last_ms = self.time_ms
+        self._trusted: list[int] | None = None
+
+    @property
+    def time_ms(self) -> int:
+        """The time of the commands that are applied now; 0 between runs."""
+        chain = self.stamps.chain
+        return chain[-1].time_ms if chain else 0
+
+    @property
+    def trusted(self) -> list[int]:
+        """See ``trusted_runs``."""
+        if self._trusted is None:
+            self._trusted = trusted_runs(self.runs)
+        return self._trusted
+
+    def add(self, stamp: LeaderStamp, revision: int, batch: Writes, *, begins_history: bool) -> None:
+        """Give the stamp's time to the revisions after ``revision``."""
+        time_ms = stamp.time_ms
+        was_set = self.time_ms > 0 and (stamp.former_time_ms > 0 or time_ms < self.time_ms - SKEW_MS)
+        if was_set:
+            self.runs[-1].last_ms = max(self.time_ms, stamp.former_time_ms)
+            self.end_run(revision, batch)
+        if self.runs and time_ms >= self.runs[-1].last_ms - SKEW_MS:
+            time_ms = max(time_ms, self.runs[-1].last_ms)
+        if not self.time_ms:
+            run = ClockRun(base_revision=revision, first_ms=time_ms)
+            run.begins_history, run.clock_was_set = begins_history, was_set
+            self.runs = [*self.runs, run][-MAX_RUNS:]
+            self._save(batch)
+        self.runs[-1].last_ms = time_ms
+        self.stamps.add(StoredStamp(revision, time_ms), batch)
+
+    def end_run(self, revision: int, batch: Writes) -> None:
+        """Leave the revisions after ``revision`` without a time, until the next stamp."""
+        if self.time_ms:
+            self.runs[-1].end_revision = revision
+            self.stamps.close(revision, batch)
+            self._save(batch)
+
+    def _save(self, batch: Writes) -> None:
+        self._trusted = None
+        batch.put(_RUNS_KEY, ClockRuns(runs=self.runs).SerializeToString())
+
+
+def trusted_runs(runs: Sequence[ClockRun]) -> list[int]:
+    """Return the numbers of the runs whose clocks are not in doubt.  Their times never go back.
+
+    When the time goes back, the earlier clock counts as wrong, so that it can't spoil later times.  But if
+    the time then leaps forward as far, the runs in between may have been behind.  That is certain if the leap
+    was a clock being set, or returns to where the time had been.  Otherwise the cluster may only have been
+    idle, and neither side is trusted.
+    """
+    trusted: list[int] = []
+    number = 0
+    while number < len(runs):
+        first_ms = runs[number].first_ms
+        reached_ms = runs[trusted[-1]].last_ms if trusted else 0
+        leap = _leap_after(runs, number, reached_ms)
+        has_returned = leap is not None and (
+            runs[leap].clock_was_set
+            or runs[leap].first_ms - reached_ms < _RETURN_SHARE * (reached_ms - first_ms)
+        )
+        while trusted and runs[trusted[-1]].last_ms > first_ms and not has_returned:
+            trusted.pop()
+        if leap is None:
+            trusted.append(number)
+        number = leap or number + 1
+    return trusted
+
+
+def _leap_after(runs: Sequence[ClockRun], number: int, reached_ms: int) -> int | None:
+    """If run ``number`` begins before ``reached_ms``: the first run beyond that, if one leap gets there."""
+    back_ms = reached_ms - runs[number].first_ms
+    if back_ms > 0:
+        for later in range(number + 1, len(runs)):
+            if runs[later].first_ms >= reached_ms:
+                leap_ms = runs[later].first_ms - runs[later - 1].last_ms
+                return later if leap_ms >= max(back_ms - SKEW_MS, SKEW_MS) else None
+    return None
