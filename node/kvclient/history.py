@@ -30,8 +30,8 @@ __all__ = [
 When: TypeAlias = datetime | timedelta | float
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-#: The start of the year 9999.
-_MAX_TIME_S: Final = 253_370_764_800
+#: The end of the year 9999.
+_MAX_TIME_S: Final = 253_402_300_800
 _REASONS: Final = {
     Hole.NOT_RECORDED: "the cluster recorded no times then",
     Hole.COMPACTED: "that part of the history has been compacted",
@@ -185,7 +185,7 @@ class HistoryCalls:
         except KvClientError as error:
             if error.code is StatusCode.UNIMPLEMENTED:
                 text = "this server records no times and no history ID; that needs kvcluster 0.3.0 or later"
-            elif error.code is StatusCode.FAILED_PRECONDITION:
+            elif error.code is StatusCode.FAILED_PRECONDITION and type(error) is KvClientError:
                 text = error.text
             else:
                 raise
@@ -202,7 +202,7 @@ def _request_for(when: When) -> history_pb2.RevisionAtRequest:
         return history_pb2.RevisionAtRequest(time_ms=when // timedelta(milliseconds=1), is_age=True)
     time_s = when.timestamp() if isinstance(when, datetime) else when
     if not 0 <= time_s < _MAX_TIME_S:
-        raise ValueError(f"a time must be between the years 1970 and 9998, not {when}")
+        raise ValueError(f"a time must be between the years 1970 and 9999, not {when}")
     return history_pb2.RevisionAtRequest(time_ms=int(time_s) * 1000)
 
 

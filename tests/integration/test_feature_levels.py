@@ -22,6 +22,7 @@ from kvnode.cli import main
 levels.COMMAND_LEVELS[commands.CommandKind.COMPACT] = 1
 levels.COMMAND_LEVELS[commands.CommandKind.LEASE_REVOKE_MANY] = 1
 os.environ["ETCD_FEATURE_LEVEL_DELAY"] = "0s"
+os.environ["ETCD_MAX_FEATURE_LEVEL"] = "1"
 raise SystemExit(main())
 """,
 )

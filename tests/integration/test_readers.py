@@ -221,7 +221,7 @@ async def test_a_reader_needs_all_members_upgraded(
 async def test_the_first_reader_of_a_cluster_with_data_waits_for_the_level(
     cluster: Callable[..., ClusterProcesses],
 ) -> None:
-    (member,) = cluster(1)
+    (member,) = cluster(1, max_feature_level="1")
     async with Client(member.client_url, timeout_s=TIMEOUT_S) as client:
         with pytest.raises(KvClientError, match="Peer URLs already exists"):
             await client.cluster.add_reader([member.peer_url])

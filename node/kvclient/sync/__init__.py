@@ -12,6 +12,7 @@ import contextlib
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
+from datetime import datetime
 from typing import Self
 
 from kvnode.pb import kv_pb2, rpc_pb2
@@ -23,6 +24,7 @@ from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.environment import FollowedSecret, client_from_env
 from kvclient.errors import ClientClosedError
 from kvclient.forking import FORKS
+from kvclient.history import When
 from kvclient.keys import Keys, prefix
 from kvclient.records import Change, Record
 from kvclient.session import DEFAULT_TTL_S
@@ -94,15 +96,28 @@ class Client(_Closing):
         """Close all connections.  In other threads, watches end and calls raise `ClientClosedError`."""
         self._thread.stop()
 
-    def get(self, key: str | bytes, *, revision: int = 0) -> Record | None:
-        """Return the record of ``key`` now, or at an earlier ``revision``; None if it doesn't exist."""
-        message = self._thread.run(self._client.get(key, revision=revision))
+    def get(self, key: str | bytes, *, revision: int = 0, at: When | None = None) -> Record | None:
+        """Return the record of ``key`` now, at ``revision`` or ``at`` a time; None if it doesn't exist."""
+        message = self._thread.run(self._client.get(key, revision=revision, at=at))
         return None if message is None else Record.from_message(message)
 
-    def get_prefix(self, start: str | bytes, *, limit: int = 0) -> list[Record]:
+    def get_prefix(self, start: str | bytes, *, limit: int = 0, at: When | None = None) -> list[Record]:
         """Return all records whose keys begin with ``start``, in key order."""
-        response = self._thread.run(self._client.range(prefix(start), limit=limit))
+        response = self._thread.run(self._client.range(prefix(start), limit=limit, at=at))
         return [Record.from_message(message) for message in response.kvs]
+
+    def revision_at(self, when: When) -> int:
+        """Return the revision at the start of the second of ``when``: a datetime, an age or a Unix time.
+
+        Raises:
+            UnknownTimeError: The time is compacted, in the future, or not recorded.
+            NoHistoryError: The server records no times.
+        """
+        return self._thread.run(self._client.history.revision_at(when))
+
+    def time_of(self, revision: int) -> datetime | None:
+        """Return the second in which a revision was made, in UTC; None if that is unknown."""
+        return self._thread.run(self._client.history.time_of(revision))
 
     @also_named(ttl="ttl_s", ex="ttl_s", lease="lease_id")
     def put(
@@ -149,13 +164,15 @@ class Client(_Closing):
         """Run ``success`` if every comparison holds, else ``failure``.  `kvclient.txn` builds the parts."""
         return self._thread.run(self._client.txn(compare, success, failure))
 
-    def watch(self, key: str | bytes, *, start_revision: int = 0) -> "Watch":
-        """Watch one key from now on, or from an earlier revision."""
-        return self._watch(key, start_revision)
+    def watch(self, key: str | bytes, *, start_revision: int = 0, since: When | None = None) -> "Watch":
+        """Watch one key from now on, from an earlier revision, or ``since`` a time."""
+        return self._watch(key, start_revision, since)
 
-    def watch_prefix(self, start: str | bytes, *, start_revision: int = 0) -> "Watch":
+    def watch_prefix(
+        self, start: str | bytes, *, start_revision: int = 0, since: When | None = None
+    ) -> "Watch":
         """Watch all keys that begin with ``start``."""
-        return self._watch(prefix(start), start_revision)
+        return self._watch(prefix(start), start_revision, since)
 
     @also_named(ttl="ttl_s")
     def lease(self, ttl_s: int = DEFAULT_TTL_S) -> Lease:
@@ -184,8 +201,8 @@ class Client(_Closing):
         """
         return Election(self._thread, self._client, name, ttl_s)
 
-    def _watch(self, keys: Keys, start_revision: int) -> "Watch":
-        return Watch(self._thread, self._client.watch(keys, start_revision=start_revision))
+    def _watch(self, keys: Keys, start_revision: int, since: When | None) -> "Watch":
+        return Watch(self._thread, self._client.watch(keys, start_revision=start_revision, since=since))
 
 
 class Watch(_Closing):

@@ -22,8 +22,8 @@ __all__ = ["MAX_TIME_MS", "History", "move_branch", "parse_stamp", "read_lineage
 #: Clients get the whole lineage, with about 15 bytes for a term and 20 for a change of users.
 MAX_TERMS = 1000
 MAX_USERS_CHANGES = 100
-#: The start of the year 9999.
-MAX_TIME_MS: Final = 253_370_764_800_000
+#: The end of the year 9999.
+MAX_TIME_MS: Final = 253_402_300_799_999
 _KEY: Final = meta_key("history")
 
 

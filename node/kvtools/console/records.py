@@ -2,9 +2,10 @@
 
 import asyncio
 import base64
+from contextlib import suppress
 from typing import Final
 
-from kvclient.errors import CompactedError
+from kvclient.errors import CompactedError, KvClientError
 from kvnode.pb import kv_pb2
 
 from kvtools.console.differences import compare
@@ -125,7 +126,16 @@ async def history(store: Store, key: bytes, revision: int = 0) -> Answers:
                 revision = found.mod_revision - 1
     except CompactedError:
         end = "compacted"
+    if store.has_quorum:
+        await _add_times(store, versions)
     yield {"versions": versions, "end": end}
+
+
+async def _add_times(store: Store, versions: list[Json]) -> None:
+    with suppress(KvClientError):  # the list is useful without them, and etcd has none
+        for version in versions:
+            if written := await store.client.history.time_of(version["revision"]):
+                version["time_s"] = int(written.timestamp())
 
 
 async def difference(store: Store, key: bytes, old: int, new: int, reveals: bool = False) -> Answers:

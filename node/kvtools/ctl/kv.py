@@ -3,7 +3,7 @@
 import sys
 import time
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix
@@ -13,7 +13,10 @@ from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.session import say, session
-from kvtools.ctl.values import HEX_ID, REVISION, TTL
+from kvtools.ctl.values import HEX_ID, REVISION, TIME, TTL
+
+if TYPE_CHECKING:
+    from kvclient.client import Client
 
 __all__ = [
     "compaction",
@@ -47,6 +50,9 @@ _TARGETS: Final = {
 @click.option("--prefix", is_flag=True, help="Select all keys that begin with KEY.")
 @click.option("--from-key", is_flag=True, help="Select KEY and all keys after it.")
 @click.option("--rev", type=int, default=0, help="Read the data as of this revision.  0 means the latest.")
+@click.option(
+    "--at", type=TIME, help="Read the data as of this time, such as 14:02, or 10m for ten minutes ago."
+)
 @click.option("--limit", type=int, default=0, help="Maximum number of keys to return.  0 means all.")
 @click.option("--order", type=click.Choice(list(_ORDERS), case_sensitive=False), help="Sort order.")
 @click.option(
@@ -75,12 +81,21 @@ _TARGETS: Final = {
     default="l",
     help="l: linearizable; s: serializable, which is faster but may return old data.",
 )
-def get(**params: Any) -> None:
+def get(at: int | None, **params: Any) -> None:
     """Read KEY, or the keys from KEY up to but not including RANGE_END."""
     from kvclient import methods
 
     request = range_request(params)
-    response = session().run(lambda client: client.call(methods.RANGE, request))
+    if at is not None and request.revision:
+        raise click.UsageError("--at and --rev can't be used together")
+
+    async def read(client: "Client") -> rpc_pb2.RangeResponse:
+        if at is not None:
+            request.revision = await client.history.revision_at(max(at, 0) / 1000)
+            say(f"Reading revision {request.revision}.")
+        return await client.call(methods.RANGE, request)
+
+    response = session().run(read)
     session().printer().range(response, range_view(params))
     if not response.kvs and not request.count_only and session().is_plain:
         say("Nothing found.")
@@ -176,6 +191,8 @@ def range_request(params: Mapping[str, Any]) -> rpc_pb2.RangeRequest:
     Raises:
         click.UsageError: They contradict each other.
     """
+    if params.get("at") is not None:
+        raise click.UsageError("a transaction can't look up the time for --at: use --rev")
     if params["keys_only"] and params["count_only"]:
         raise click.UsageError("--keys-only and --count-only can't be used together")
     if params["print_value_only"] and params["keys_only"]:

@@ -8,10 +8,12 @@ from kvclient.cluster import role_of
 from kvclient.errors import KvClientError
 from kvclient.output.printer import ClusterState, MemberState
 from kvnode.pb import rpc_pb2
+from kvnode.pb.history_pb2 import Lineage
+from kvnode.status import StatusCode
 
 from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.endpoint import ask_each, check_quorum
-from kvtools.ctl.session import CommandFailedError, session
+from kvtools.ctl.session import CommandFailedError, say, session
 
 __all__ = ["status"]
 
@@ -40,11 +42,28 @@ def status() -> None:
             await check_quorum(client)
         except KvClientError as error:
             failure = error.text
-        session().printer(for_people="table").cluster(ClusterState(_summary(members, failure), members))
+        lineage, remark = (None, "") if failure else await _history(client)
+        state = ClusterState(_summary(members, failure), members, lineage)
+        session().printer(for_people="table").cluster(state)
+        if remark:
+            say(remark)
         if failure:
             raise CommandFailedError(failure)
 
     session().run(ask)
+
+
+async def _history(client: Client) -> tuple[Lineage | None, str]:
+    """Return the cluster's lineage, and a sentence about it."""
+    try:
+        lineage = (await client.history.status()).lineage
+    except KvClientError as error:
+        return None, "" if error.code is StatusCode.UNIMPLEMENTED else f"No history ID: {error.text}"
+    origin = f"; it branched from {lineage.parent_id:016x} at revision {lineage.branch_revision}"
+    return (
+        lineage,
+        f"History {lineage.id:016x} is at revision {lineage.revision}{origin if lineage.parent_id else ''}.",
+    )
 
 
 def _state(member: rpc_pb2.Member, answer: rpc_pb2.StatusResponse | KvClientError | None) -> MemberState:

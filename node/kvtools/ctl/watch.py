@@ -21,7 +21,7 @@ from kvnode.pb import kv_pb2
 from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.kv import key_range_of
 from kvtools.ctl.session import CommandFailedError, say, session
-from kvtools.ctl.values import split_words
+from kvtools.ctl.values import TIME, split_words
 
 __all__ = ["run_for_events", "watch"]
 
@@ -48,6 +48,7 @@ class _Wanted:
 
     keys: KeyRange
     start_revision: int
+    since_s: float | None
     prev_kv: bool
     progress_notify: bool
     program: tuple[str, ...]
@@ -65,6 +66,7 @@ class _Wanted:
     help="Another key to watch (or prefix, with --prefix).  Repeatable.",
 )
 @click.option("--rev", type=int, default=0, help="Start at this revision.  0 means now.")
+@click.option("--since", type=TIME, help="Start at this time, such as 14:02, or 10m for ten minutes ago.")
 @click.option("--prev-kv", is_flag=True, help="Also print the previous key and value for each event.")
 @click.option(
     "--progress-notify",
@@ -90,6 +92,8 @@ def watch(interactive: bool, more_keys: tuple[str, ...], **params: Any) -> None:
     if interactive:
         if params["key"] is not None:
             raise click.UsageError("KEY can't be used with --interactive")
+        if params["since"] is not None:
+            raise click.UsageError("with --interactive, --since belongs on the line of each watch")
         try:
             session().run(_interactive)
         except BaseExceptionGroup as group:
@@ -107,10 +111,14 @@ def _wanted(program: tuple[str, ...], more_keys: Sequence[str], params: Mapping[
     ranges += [{**params, "key": key, "range_end": None} for key in more_keys]
     if not ranges:
         raise click.UsageError("watch needs a key")
+    since_ms = params["since"]
+    if since_ms is not None and params["rev"]:
+        raise click.UsageError("--since and --rev can't be used together")
     return [
         _Wanted(
             keys=key_range_of({**one, "from_key": False}),
             start_revision=params["rev"],
+            since_s=None if since_ms is None else max(since_ms, 0) / 1000,
             prev_kv=params["prev_kv"],
             progress_notify=params["progress_notify"],
             program=program,
@@ -123,6 +131,7 @@ def _watcher(client: Client, wanted: _Wanted) -> Watcher:
     return client.watch(
         wanted.keys,
         start_revision=wanted.start_revision,
+        since=wanted.since_s,
         prev_kv=wanted.prev_kv,
         progress_notify=wanted.progress_notify,
     )

@@ -40,6 +40,8 @@ export const number = (value) => Math.round(value).toLocaleString("en-US");
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const rounded = (value) => (value >= 10 ? number(value) : String(Number(value.toPrecision(2))));
 export const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
+/** Local time like 2026-12-24 14:02:07, which `kvctl get --at` accepts. */
+export const dateAndClock = (seconds) => new Date(seconds * 1000).toLocaleString("sv-SE");
 
 export function size(bytes) {
   const power = Math.min(Math.floor(Math.log2(Math.max(bytes * 1.024, 1)) / 10), 4);

@@ -88,6 +88,7 @@ class SimFaults:
             seconds = world.chance.choice([0.3, 2.0, 10.0])
             world.note("clock jump", process.member_id, seconds)
             process.clock.jump(seconds)
+            process.clock_error_s += world.chance.choice([seconds, -process.clock_error_s])
             process.loop.clock_jumped()
             world.jumped_s += seconds
             world.clients.clock_jumped(seconds)

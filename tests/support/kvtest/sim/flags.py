@@ -47,7 +47,9 @@ def config_of(world: "SimWorld", member_id: MemberId) -> NodeConfig:
         warning_apply_duration_s=0.0,
         strict_reconfig_check=rng.random() < 0.2,
         max_learners=plan.max_members,
-        feature_level_delay_s=0.0 if plan.readers else _defaults().feature_level_delay_s,
+        feature_level_delay_s=0.0 if plan.readers else 1.0,
+        # Some clusters get their history only in the middle of a run, as after an upgrade.
+        max_feature_level=1 if not (world.now_s or plan.follower_kills) and rng.random() < 0.1 else -1,
         pace_messages=rng.random() < 0.8,
         rolling_hash_check_time_s=2.0,
         corrupt_check_time_s=3.0 if checks_hashes else 0.0,

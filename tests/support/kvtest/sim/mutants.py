@@ -65,6 +65,14 @@ MUTANTS = (
         "elif False:",
         "stalled-disks",
     ),
+    # Times.
+    Mutant(
+        "forwarded-without-stamp",
+        "gives writes that followers forward the time of an earlier write",
+        "kvnode.server.core.replica:Replica.step",
+        "self.before_proposal()",
+        "pass",
+    ),
     # Durability.
     Mutant(
         "promise-before-disk",

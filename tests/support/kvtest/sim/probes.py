@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from kvnode.apply.applier import AppliedBatch, Applier
+from kvnode.apply.levels import HISTORY_LEVEL
 from kvnode.base.steps import Steps
 from kvnode.pb.rpc_pb2 import AlarmType
 from kvnode.raft.config import RaftConfig
@@ -22,6 +24,7 @@ from kvnode.storage.errors import StorageError
 from kvnode.storage.log_store import LogStore
 from kvtest.raft.invariants import InvariantBrokenError
 from kvtest.sim.loop import running_process
+from kvtest.sim.times import EPOCH_S
 
 if TYPE_CHECKING:
     from kvtest.sim.world import SimWorld
@@ -62,8 +65,21 @@ class WatchedNode(RawNode):
 
     def step(self, message: Message) -> None:
         self._heard[message.from_id] = self._ticks
+        last_index = self.last_index
         super().step(message)
+        self._note_appended(last_index)
         self._checker.stepped(self)
+
+    def propose(self, entry_data: Sequence[bytes]) -> None:
+        last_index = self.last_index
+        super().propose(entry_data)
+        self._note_appended(last_index)
+
+    def _note_appended(self, after: int) -> None:
+        world = self._process.world
+        if self.is_leader and not world.plan.jumps and self._process.applier.features.level >= HISTORY_LEVEL:
+            for index in range(after + 1, self.last_index + 1):
+                world.times.appended[self.term, index] = int((EPOCH_S + world.now_s) * 1000) // 1000
 
     def ready(self) -> Ready:
         self._checker.stepped(self)
@@ -141,6 +157,8 @@ class WatchedReplica(Replica):
         world.history.applied(process.member_id, applied, first)
         if not self.applier.following.has_filled:  # a snapshot lacks the compacted changes
             world.history.changed(process.member_id, batch.changes)
+        with process.disk.without_damage():
+            world.times.applied(self.applier, applied, batch)
         if world.follower is not None:
             world.follower.source.check(process.member_id, self.applier)
         self._revision_goes_on()
@@ -182,6 +200,7 @@ class WatchedReplica(Replica):
     def _check_state(self) -> None:
         with self._process.disk.without_damage():
             self._world.history.state(self._process.member_id, self.applier)
+            self._world.times.state(self._process.member_id, self.applier)
 
     def _revision_goes_on(self) -> None:
         revision = self.applier.store.current_revision

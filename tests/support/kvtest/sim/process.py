@@ -33,6 +33,8 @@ class Process:
         self.disk = world.disks[member_id]
         drift = world.plan.drift
         self.clock = Clock(world.now_s, world.rng.random() * 1e6, 1.0 + world.rng.uniform(-drift, drift))
+        #: How far its time of day is ahead of the true one.
+        self.clock_error_s = world.rng.choice([0, 0, 0, 0.7, -5, 3600, -3600]) if world.plan.jumps else 0
         self.is_alive = True
         #: Whether the member has started, and has not begun to stop.
         self.is_serving = False

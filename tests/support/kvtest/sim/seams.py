@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from kvnode.api.services.maintenance import MaintenanceService
-from kvnode.apply import applier, copying, writes
+from kvnode.apply import applier, copying, stamp_store, writes
 from kvnode.apply.genesis import write_genesis
 from kvnode.lease import lessor
 from kvnode.mvcc import key_blocks, store, watch
@@ -39,6 +39,7 @@ from kvnode.storage.index_file import IndexFileWriter
 from kvtest.sim.loop import SimThread, running_process
 from kvtest.sim.network import id_of_url
 from kvtest.sim.probes import ErrorLog, WatchedNode, WatchedProposals, WatchedReplica
+from kvtest.sim.times import EPOCH_S
 from kvtools.migrate import filling
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (writes, "RECORDS_PER_STEP", 1),
     (copying, "RECORDS_PER_STEP", 1),
     (filling, "_PIECE_BYTES", 1500),
+    (stamp_store, "BLOCK_STAMPS", 3),
     (key_blocks, "BLOCK_KEYS", 1),
     (watch, "STEP_COUNT", 1),
     (_module_of(Applying), "ROOM_CHECK_BYTES", 2000),
@@ -115,8 +117,11 @@ def _replacements(world: "SimWorld") -> list[tuple[object, object]]:
     def now_s() -> float:
         return running_process().loop.time()
 
+    def time_of_day_s() -> float:
+        return EPOCH_S + world.now_s + running_process().clock_error_s
+
     return [
-        (time, SimpleNamespace(time=now_s, monotonic=now_s, perf_counter=world.cpu_s)),
+        (time, SimpleNamespace(time=time_of_day_s, monotonic=now_s, perf_counter=world.cpu_s)),
         (random, SimpleNamespace(SystemRandom=lambda: rng, random=rng.random, getrandbits=rng.getrandbits)),
         (secrets, SimpleNamespace(randbits=rng.getrandbits, choice=rng.choice)),
         (os, _but(os, urandom=rng.randbytes, fsync=sync, fdatasync=sync)),

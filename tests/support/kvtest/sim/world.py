@@ -29,6 +29,7 @@ from kvtest.sim.process import Process
 from kvtest.sim.recovery import recover
 from kvtest.sim.requests import ask_anything
 from kvtest.sim.seams import simulated
+from kvtest.sim.times import Times
 
 __all__ = ["SimWorld"]
 
@@ -66,6 +67,7 @@ class SimWorld:
         self._error: BaseException | None = None
         self._folder = Path()
         self.history = History()
+        self.times = Times(allows_holes=bool(plan.follower_kills))
         #: A member that has not started yet has an empty log.
         self.logs: dict[MemberId, LogStore] = defaultdict(
             lambda: LogStore.create(MemoryEngine(), None, state_generation="1")

@@ -1,6 +1,6 @@
 // The versions of a key, and what changed between two of them.
 import { useCall } from "../api.js";
-import { number, size } from "../format.js";
+import { dateAndClock, number, size } from "../format.js";
 import { Difference } from "../parts/code.js";
 import { Choice } from "../parts/controls.js";
 import { Empty, Result } from "../parts/states.js";
@@ -54,6 +54,7 @@ export function History({ revision, ...shared }) {
                 onClick=${() => setPinned({ from, chosen: version.revision })}>
               <b>Revision ${number(version.revision)}</b>
               <span class="faint">Version ${number(version.version)} · ${size(version.size)}</span>
+              ${version.time_s && html`<time class="faint">${dateAndClock(version.time_s)}</time>`}
             </button>`)}
           ${end === "more"
             ? html`<button class="action" onClick=${() => setPinned({ from: revisions.at(-1) })}>Older versions</button>`
