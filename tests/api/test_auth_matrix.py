@@ -19,6 +19,7 @@ from kvnode.auth.caller import MEMBER
 from kvnode.config.urls import parse_url
 from kvnode.pb import election_pb2 as election
 from kvnode.pb import follow_pb2 as follow
+from kvnode.pb import history_pb2 as history
 from kvnode.pb import lock_pb2 as lock
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.health_pb2 import HealthCheckRequest
@@ -199,6 +200,9 @@ CASES = [
     Case(ELECTION + "Observe", election.LeaderRequest(name=b"r"), READ),
     Case(ELECTION + "Observe", election.LeaderRequest(name=b"other"), ROOT, "elsewhere"),
     Case(ELECTION + "Resign", election.ResignRequest(leader=LEADER), BOTH),
+    Case("/kvcluster.History/Status", history.HistoryStatusRequest(), ANY_USER),
+    Case("/kvcluster.History/RevisionAt", history.RevisionAtRequest(), ANY_USER),
+    Case("/kvcluster.History/Stamps", history.StampsRequest(), ANY_USER),
     Case(FOLLOW + "Status", follow.FollowStatusRequest(), ANY_USER),
     Case(FOLLOW + "Step", follow.FollowRequest(step=follow.FollowRequest.FORCE_SWITCH), ROOT),
     Case(FOLLOW + "Relay", follow.RelayRequest(), ROOT),

@@ -129,7 +129,14 @@ class JsonPrinter(MessagePrinter):
             }
             for member in state.members
         ]
-        _write({"summary": state.summary, "members": members})
+        fields: dict[str, Json] = {"summary": state.summary, "members": members}
+        if (history := state.history) is not None:
+            fields["history"] = {
+                "id": f"{history.id:016x}",
+                "parentId": f"{history.parent_id:016x}" if history.parent_id else "",
+                "branchRevision": history.branch_revision,
+            }
+        _write(fields)
 
     def endpoint_status(self, reports: Sequence[EndpointStatus]) -> None:
         _write(

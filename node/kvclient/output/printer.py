@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from kvnode.pb import rpc_pb2
+    from kvnode.pb import history_pb2, rpc_pb2
 
     from kvclient.watch import WatchBatch
 
@@ -94,6 +94,7 @@ class ClusterState:
     summary: str
     """One sentence."""
     members: Sequence[MemberState]
+    history: "history_pb2.Lineage | None" = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ agrees on each write. Its clock is the event loop's.
 """
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -93,6 +94,8 @@ class LocalMember:
         self.readers: Any = SimpleNamespace(problem="", lag_s=0.0, missing_entries=dict)
         self.leadership: Any = SimpleNamespace(move_to=self._move_leader)
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)
+        self.clock: Any = SimpleNamespace(now_ms=lambda: int(time.time() * 1000))
+        self.leveling: Any = SimpleNamespace(obstacle=self._level_obstacle)
         self.disk: Any = SimpleNamespace(stalled_s=0.0)
         self.passing: Any = SimpleNamespace(relay=Relay(self), is_idle=True)  # type: ignore[arg-type]
         #: While set, `propose` and `linearizable` fail with this error.
@@ -194,6 +197,9 @@ class LocalMember:
         member_id = MemberId(MEMBER_ID + len(members))
         self._change(MemberChange(1, ConfChangeKind.ADD_LEARNER, member_id, tuple(peer_urls), is_reader=True))
         return members[member_id]
+
+    async def _level_obstacle(self, level: int) -> str:
+        return "this member has no leader that stamps"
 
     async def _remove_member(self, member_id: int) -> None:
         self._change(MemberChange(1, ConfChangeKind.REMOVE, MemberId(member_id)))
