@@ -1,31 +1,103 @@
 """A cluster with TLS goes from the last release to this version and back, one member at a time."""
 
 import os
+from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from kvclient import Client, TlsConfig
+from kvclient.errors import KvClientError
+from kvclient.history import NoHistoryError
+from kvclient.sync import Client
+from kvclient.tls import TlsConfig
+from kvnode.apply.levels import FEATURE_LEVEL
 from kvtest.certificates import TestAuthority
-from kvtest.processes import ClusterProcesses, server_command, wait_until
+from kvtest.processes import ClusterProcesses, MemberProcess, server_command, wait_until
 from kvtest.released.checkouts import RELEASES, released_kvnode
 
+#: The log is short, so that each restarted member gets a snapshot.
+FLAGS = {"snapshot-count": "10", "snapshot-catchup-entries": "5", "peer-cert-allowed-cn": "member"}
 
-@pytest.mark.nightly
-def test_members_agree_after_each_step(tmp_path: Path) -> None:
-    old = released_kvnode(RELEASES[-1], tmp_path)
-    files = TestAuthority(tmp_path / "pki").issue("member")
-    # The log is short, so that each restarted member gets a snapshot.
-    flags = {"snapshot-count": "20", "snapshot-catchup-entries": "5", "peer-cert-allowed-cn": "member"}
-    tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
-    with ClusterProcesses(tmp_path, 3, command=old, tls=files, flags=flags) as trio:
-        for command in server_command(), old:
-            for position, member in enumerate(trio):
-                member.kill() if position else member.terminate()
-                other = trio[position - 1]
-                other.wait_serving()
-                with Client(other.client_url, tls=tls, timeout_s=30.0) as client:
-                    for number in range(60):
-                        client.put(f"{member.name}/{number}", os.urandom(9000 if number % 2 else 9))
-                member.command = command
-                member.restart()
-                wait_until(lambda: len({each.hash_kv().hash for each in trio}) == 1, what="all hashes agree")
+
+class Rollout:
+    """Three members of the last release, and all that was written to them."""
+
+    def __init__(self, directory: Path) -> None:
+        self.old = released_kvnode(RELEASES[-1], directory)
+        files = TestAuthority(directory / "pki").issue("member")
+        self.members = ClusterProcesses(directory, 3, command=self.old, tls=files, flags=FLAGS)
+        self._tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
+        self._written: dict[str, bytes] = {}
+
+    def connect(self, member: MemberProcess) -> Client:
+        return Client(member.client_url, tls=self._tls, timeout_s=60.0)
+
+    def roll(self, *command: str) -> None:
+        for position in range(3):
+            self.replace(position, *command)
+
+    def replace(self, position: int, *command: str) -> None:
+        """Write while a member is down, start it with the command, and read all keys from every member."""
+        member, other = self.members[position], self.members[position - 1]
+        member.kill() if position else member.terminate()
+        other.wait_serving()
+        with self.connect(other) as client:
+            for number in range(30):
+                self._put(client, os.urandom(9000 if number % 10 == 0 else 9))
+        member.command = command
+        member.restart()
+        for each in self.members:
+            with self.connect(each) as client:
+                assert {pair.key: pair.value for pair in client.get_prefix("key/")} == self._written
+        wait_until(lambda: len({each.hash_kv().hash for each in self.members}) == 1, what="all hashes agree")
+
+    def _put(self, client: Client, value: bytes) -> None:
+        key = f"key/{len(self._written)}"
+
+        def succeeds() -> bool:
+            try:
+                client.put(key, value)
+            except KvClientError:  # an election came between
+                return False
+            return True
+
+        wait_until(succeeds, what="a put succeeds")
+        self._written[key] = value
+
+    def levels(self) -> set[float]:
+        pages = [each.http_get("/metrics")[1] for each in self.members]
+        return {float(page.split("\nkvnode_cluster_feature_level ")[1].split()[0]) for page in pages}
+
+
+@pytest.fixture
+def rollout(tmp_path: Path) -> Iterator[Rollout]:
+    made = Rollout(tmp_path)
+    with made.members:
+        yield made
+        made.members.print_logs()
+
+
+def test_an_upgrade_is_rolled_back_during_the_delay(rollout: Rollout) -> None:
+    rollout.roll(*server_command())
+    assert rollout.levels() == {0}
+    rollout.roll(*rollout.old)
+
+
+def test_a_held_level_keeps_the_way_back_open(rollout: Rollout, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ETCD_FEATURE_LEVEL_DELAY", "0s")
+    monkeypatch.setenv("ETCD_MAX_FEATURE_LEVEL", "0")
+    rollout.roll(*server_command())
+    first = rollout.members[0]
+    with rollout.connect(first) as client, pytest.raises(NoHistoryError):
+        client.get_prefix("key/", at=timedelta())
+    rollout.replace(0, *rollout.old)
+    assert rollout.levels() == {0}
+
+    monkeypatch.delenv("ETCD_MAX_FEATURE_LEVEL")
+    rollout.roll(*server_command())
+    wait_until(lambda: rollout.levels() == {FEATURE_LEVEL}, what="the level rises")
+    first.terminate()
+    first.command = rollout.old
+    first.start()
+    assert first.wait_exit() == 1
+    assert f"the cluster has feature level {FEATURE_LEVEL}" in first.log_tail
