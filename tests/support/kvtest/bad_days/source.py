@@ -84,12 +84,17 @@ class Source:
 
     def add_user(self) -> None:
         now, name = self._truth.now, f"user{next(self._numbers)}"
-        self._call(replace(now, users=now.users | {name}), "Auth/UserAdd", name=name, password=name)
+        if self._may_change_users():
+            self._call(replace(now, users=now.users | {name}), "Auth/UserAdd", name=name, password=name)
 
     def delete_user(self) -> None:
         now = self._truth.now
-        if name := min(now.users, default=None):
+        if (name := min(now.users, default=None)) and self._may_change_users():
             self._call(replace(now, users=now.users - {name}), "Auth/UserDelete", name=name)
+
+    def _may_change_users(self) -> bool:
+        """The alarm that stops etcd or an earlier release doesn't stop changes of users."""
+        return self.knows_history or self.server.takes_writes()
 
     def compact(self) -> None:
         self.compactions += 1

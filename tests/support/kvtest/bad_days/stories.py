@@ -35,6 +35,7 @@ _COMMON = {
         "DOWN-TOOL TROUBLE start-TOOL",
         "DOWN-TOOL TROUBLE start-TOOL",
         "freeze-TOOL TROUBLE thaw-TOOL",
+        "copy-disk USERS pause DOWN-TOOL roll-disk-back USERS start-TOOL",
         "freeze-TOOL restart start-TOOL WORK settle WORK check TROUBLE thaw-TOOL pause",
     ],
     "DOWN": ["kill", "stop"],
