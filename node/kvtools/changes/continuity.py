@@ -6,7 +6,7 @@ an older copy of its disks.  Run the check on each new connection, with a client
 
 import struct
 import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from enum import StrEnum
 from hashlib import blake2b
@@ -18,6 +18,7 @@ from kvclient.history import Ancestry, NoHistoryError, Position, ancestry, posit
 from kvclient.keys import everything, from_key
 from kvnode.pb.history_pb2 import HistoryStatusResponse, Lineage
 from kvnode.pb.kv_pb2 import KeyValue
+from kvnode.pb.rpc_pb2 import RangeResponse
 from kvnode.status import StatusCode
 
 from kvtools.changes.errors import ForeignArchiveError
@@ -36,6 +37,7 @@ __all__ = [
     "fingerprint_at",
     "history_of",
     "mark_of",
+    "pages_at",
     "require",
     "same_keys",
 ]
@@ -73,7 +75,7 @@ class Mark(NamedTuple):
 
 
 class Cause(StrEnum):
-    """Why a source doesn't continue a copy.  The values are stored in archives."""
+    """Why a source doesn't continue a copy."""
 
     OTHER_CLUSTER = "other-cluster"
     OTHER_HISTORY = "other-history"
@@ -103,7 +105,8 @@ class OtherHistoryError(ForeignArchiveError):
 async def check(source: Client, mark: Mark, compare: Compare | None = None) -> Break | None:
     """Return None if the source is proven to have passed through the mark.
 
-    The terms prove that even after a compaction.  Without them ``compare`` decides, and then the fingerprint.
+    The terms prove that even after a compaction.  Without them ``compare`` decides.  The fingerprint covers
+    only one revision, so a match counts only for a caller that has neither a term nor a copy to compare.
 
     Raises:
         KvClientError, BackupError: The source has not answered.  That is no verdict.
@@ -163,16 +166,24 @@ async def same_keys(source: Client, copy: Client, revision: int) -> bool | None:
 
 async def digest_at(client: Client, revision: int, *, is_serializable: bool = False) -> int | None:
     """Return the sum of `digest_of` over all keys at a revision, or None if that is compacted."""
-    total, rest, limit = 0, everything(), _FIRST_PAGE_KEYS
     with suppress(CompactedError):
-        while True:
-            page = await client.range(rest, limit=limit, revision=revision, is_serializable=is_serializable)
-            total += sum(map(digest_of, page.kvs))
-            if not page.more:
-                return total
-            rest = from_key(page.kvs[-1].key + b"\0")
-            limit = min(2 * limit, _MAX_PAGE_KEYS, limit * _PAGE_BYTES // page.ByteSize() + 1)
+        pages = pages_at(client, revision, is_serializable=is_serializable)
+        return sum([sum(map(digest_of, page.kvs)) async for page in pages])
     return None
+
+
+async def pages_at(
+    client: Client, revision: int, *, is_serializable: bool = False
+) -> AsyncIterator[RangeResponse]:
+    """Yield all keys at a revision, in pages of a few megabytes.  Raises CompactedError."""
+    rest, limit = everything(), _FIRST_PAGE_KEYS
+    while True:
+        page = await client.range(rest, limit=limit, revision=revision, is_serializable=is_serializable)
+        yield page
+        if not page.more:
+            return
+        rest = from_key(page.kvs[-1].key + b"\0")
+        limit = min(2 * limit, _MAX_PAGE_KEYS, limit * _PAGE_BYTES // page.ByteSize() + 1)
 
 
 def digest_of(pair: KeyValue) -> int:
@@ -202,7 +213,10 @@ def _other_identity(mark: Mark, cluster_id: int, lineage: Lineage) -> Break | No
 async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Break | None:
     is_same = await compare(mark.revision) if compare else None
     if is_same is None and mark.fingerprint and (found := await fingerprint_at(source, mark.revision)):
-        is_same = found == mark.fingerprint
+        if found != mark.fingerprint:
+            is_same = False
+        elif compare is None and not mark.term_id:
+            is_same = True
     if is_same is None:
         text = f"the source's revision {mark.revision} can no longer be compared with the copy's"
         return Break(Cause.UNPROVEN, f"{text}, so it may have another history")

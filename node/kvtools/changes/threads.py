@@ -3,12 +3,14 @@
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
-__all__ = ["in_thread", "map_ahead", "read_ahead", "wait_for_event"]
+from kvtools.changes.errors import BackupError
+
+__all__ = ["in_thread", "map_ahead", "read_ahead", "until_one_fails", "wait_for_event"]
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -30,6 +32,21 @@ async def in_thread(call: Callable[[], T]) -> T:
 
     threading.Thread(target=run, daemon=True).start()
     return await asyncio.wrap_future(future)
+
+
+async def until_one_fails(*jobs: Coroutine[Any, Any, None]) -> None:
+    """Run jobs that end only with an exception.  Raise the first, and cancel the others."""
+    tasks = [asyncio.create_task(job) for job in jobs]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    first = next(task for task in tasks if task in done)
+    if first.cancelled():  # grpc raises this if a stream has ended in the middle of a read
+        raise BackupError("a stream has ended")
+    first.result()
 
 
 async def wait_for_event(event: asyncio.Event, timeout_s: float) -> None:
