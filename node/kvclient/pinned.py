@@ -42,6 +42,8 @@ async def pinned(client: C) -> AsyncIterator[C]:
         await own.only.connect()
         yield one
     finally:
+        if not own.only.has_connected:
+            shared.avoid(endpoint)
         await own.close()
 
 

@@ -152,10 +152,8 @@ def test_mistakes_are_shown_and_can_be_corrected(workload: Kubernetes, etcd: str
     etcdctl = (program("etcdctl") or "", f"--endpoints={etcd}")
     alarm = {"action": "ACTIVATE", "memberID": "1", "alarm": "CORRUPT"}
     urlopen(f"{etcd}/v3/maintenance/alarm", json.dumps(alarm).encode(), timeout=60).close()
-    change(promote="Switch")
-    assert "CORRUPT alarm" in wait_for_reason(again, "SwitchRefused")["message"]
+    assert "CORRUPT alarm" in wait_for_reason(again, "FollowInterrupted")["message"]
     run((*etcdctl, "alarm", "disarm"), timeout_s=60)
-    change(promote=None)
     wait_for_reason(again, "AllGood")
     workload.execute("again-2", "kvctl", "put", "passed", "on")
     change(promote="Switch")

@@ -365,7 +365,7 @@ def test_standbys_are_promoted(kv: Plugin, other: Cluster):
     for name in ("forced", "spare"):
         kv("put", "own", "1", "-c", name)
         assert value(kv, "heritage", name) == "kept"
-    assert "corrupt" in kv.error("put", "late", "1", "-c", "elder")
+    assert "was switched" in kv.error("put", "late", "1", "-c", "elder")
     workload.kubectl("delete", "kvcluster", "elder", "forced", "--wait=false")
 
 

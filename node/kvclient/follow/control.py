@@ -20,10 +20,22 @@ from kvnode.status import StatusCode
 
 from kvclient.client import Client
 from kvclient.errors import KvClientError
-from kvclient.follow.errors import FollowError
+from kvclient.follow.errors import FollowError, OtherSourceError
 from kvclient.methods import Method
+from kvclient.pinned import ConnectionLostError
 
-__all__ = ["ask_switch", "force_switch", "new_id", "status", "step", "switch"]
+__all__ = [
+    "ask_switch",
+    "finish_refill",
+    "force_switch",
+    "give_up",
+    "has_verdict",
+    "is_lag_known",
+    "new_id",
+    "status",
+    "step",
+    "switch",
+]
 
 T = TypeVar("T")
 
@@ -40,6 +52,7 @@ _LOOK_S: Final = 0.05
 _PATIENCE_S: Final = 5.0
 _TRIES: Final = 5
 _RETRY_S: Final = 1.0
+_FENCED: Final = ".  The source refuses writes until the follower has reached it"
 
 
 def new_id() -> int:
@@ -57,15 +70,41 @@ async def status(client: Client) -> FollowStatusResponse:
         raise
 
 
+def has_verdict(state: FollowState) -> bool:
+    """Whether a follower has found that the source doesn't continue the copy."""
+    return state.problem.startswith(OtherSourceError.CODE)
+
+
+def is_lag_known(found: FollowStatusResponse) -> bool:
+    """If not, ``lag_s`` is a lower bound.  Version 0.2.0 doesn't tell, but knows it while all is well."""
+    return found.is_lag_known or (found.has_follower and not found.problem and not found.has_level_2)
+
+
 async def step(client: Client, request: FollowRequest) -> FollowResponse:
     """Put a step through the cluster's log.  Raises FollowError if it would be refused again."""
     try:
         return await client.call(_STEP, request, timeout_s=_STEP_TIMEOUT_S)
     except KvClientError as error:
-        is_final = error.code in (StatusCode.FAILED_PRECONDITION, StatusCode.DATA_LOSS)
-        if is_final and not error.text.startswith("etcdserver: "):
+        if isinstance(error, ConnectionLostError) or error.text.startswith("etcdserver: "):
+            raise
+        if error.code is StatusCode.DATA_LOSS:
+            raise OtherSourceError(error.text) from None
+        if error.code is StatusCode.FAILED_PRECONDITION:
             raise FollowError(error.text) from None
         raise
+
+
+async def finish_refill(client: Client, state: FollowState) -> None:
+    """Complete the copy from the steps that the cluster has stored, if a refill has begun."""
+    while state.phase == FollowState.FILLING and state.staged_steps:
+        state = (await step(client, FollowRequest(step=FollowRequest.UNSTAGE))).state
+
+
+async def give_up(client: Client, attempt: int, reason: str) -> None:
+    """Store why the follower ends.  A switch that waits is refused, so that it can't happen much later."""
+    request = FollowRequest(step=FollowRequest.GIVE_UP, attempt=attempt, text=reason)
+    if switch_id := (await _insist(lambda: step(client, request))).state.switch_id:
+        await _refuse(client, switch_id, reason)
 
 
 async def ask_switch(client: Client, *, skips_hash: bool = False) -> int:
@@ -76,7 +115,7 @@ async def ask_switch(client: Client, *, skips_hash: bool = False) -> int:
 
 async def force_switch(client: Client) -> FollowState:
     """Promote the cluster with what it has.  The source is neither asked nor stopped."""
-    await status(client)
+    await finish_refill(client, (await status(client)).state)
     return (await step(client, FollowRequest(step=FollowRequest.FORCE_SWITCH))).state
 
 
@@ -90,7 +129,8 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
     deadline_s, patient_s = loop.time() + timeout_s, loop.time() + _PATIENCE_S
     while (found := await status(client)).state.phase == FollowState.FOLLOWING and found.problem:
         if loop.time() >= patient_s:
-            raise FollowError(f"can't switch: {found.problem}.  If the source is gone for good, use --force")
+            problem = found.problem + (_FENCED if found.state.fence_id else "")
+            raise FollowError(f"can't switch: {problem}.  If the source is gone for good, use --force")
         await asyncio.sleep(_LOOK_S)
     switch_id = await _insist(lambda: ask_switch(client, skips_hash=skips_hash))
     reason = "it was cancelled"
@@ -111,7 +151,7 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
     state = await _refuse(client, switch_id, reason)
     if state.phase == FollowState.SWITCHED:
         return state
-    fenced = ".  The source refuses writes until the follower has reached it" if state.fence_id else ""
+    fenced = _FENCED if state.fence_id else ""
     raise FollowError(f"the switch was refused: {state.refusal}{fenced}")
 
 

@@ -2,11 +2,24 @@
 
 from kvnode.pb.follow_pb2 import FollowState
 
-__all__ = ["FollowError", "SwitchedError"]
+__all__ = ["FollowError", "OtherSourceError", "SwitchedError"]
 
 
 class FollowError(Exception):
     """The cluster can't follow or switch, and trying again at once is of no use.  The message says why."""
+
+
+class OtherSourceError(FollowError):
+    """The source is not proven to continue the cluster's copy.  The cluster stores this verdict."""
+
+    #: The stored text begins with this.
+    CODE = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
+
+    def __init__(self, reason: str, *, replaceable_at: int = 0) -> None:
+        way = "start with a new cluster"
+        if replaceable_at:
+            way = f"give the copy up with --replace-copy-at={replaceable_at} (spec.follow.replaceCopyAt)"
+        super().__init__(f"{self.CODE}: {reason}.  The copy is kept.  To follow this source, {way}")
 
 
 class SwitchedError(Exception):

@@ -14,6 +14,8 @@ from kvnode.apply.cluster_commands import ClusterCommands
 from kvnode.apply.commands import parse
 from kvnode.apply.copying import Copying
 from kvnode.apply.errors import ApplyError, CorruptClusterError, MalformedCommandError, NoSpaceError
+from kvnode.apply.levels import HISTORY_LEVEL
+from kvnode.apply.staged_refill import FILL_STEPS, StagedRefill
 from kvnode.auth.store import AuthStore
 from kvnode.base.steps import Steps
 from kvnode.lease.lessor import Lessor
@@ -25,15 +27,26 @@ from kvnode.storage.engine import ReadView, WriteBatch
 from kvnode.storage.keyspace import meta_key, prefix_end
 from kvnode.storage.seal import FIRST_REVISION
 
-__all__ = ["FOLLOW_KEY", "FillingError", "FollowRefusedError", "Following", "FollowingError", "read_state"]
+__all__ = [
+    "FENCE_STEPS",
+    "FOLLOW_KEY",
+    "FillingError",
+    "FollowRefusedError",
+    "Following",
+    "FollowingError",
+    "read_state",
+]
 
 #: Has the ``FollowState``.  The keys of the parts of a large request begin with it.
 FOLLOW_KEY: Final = meta_key("follow")
 _PART_PREFIX: Final = FOLLOW_KEY + b"/"
+_STAGED_PREFIX: Final = FOLLOW_KEY + b"-staged/"
 #: Enough for a revision that deletes millions of keys.
 _MAX_PARTS_BYTES: Final = 1 << 30
 _MAX_TEXT_CHARACTERS: Final = 2000
 _ON: Final = (FollowState.FILLING, FollowState.FOLLOWING)
+#: The steps that a cluster takes as another one's source.
+FENCE_STEPS: Final = (FollowRequest.STOP_WRITES, FollowRequest.RESUME_WRITES)
 
 
 class FollowingError(ApplyError):
@@ -77,19 +90,26 @@ class Following:
         self._cluster, self._copying = cluster, copying
         self._state = read_state(store.engine)
         self._parts = [part for _, part in store.engine.iterate(_PART_PREFIX, prefix_end(_PART_PREFIX))]
+        self._staged = StagedRefill(store.engine, _STAGED_PREFIX, self._state)
         self.state = FollowState()
         #: Whether the cluster is being filled or follows.
         self.is_on = self.is_filling = False
         #: Whether a batch has written records of a snapshot, which are no events.  ``State`` resets it.
         self.has_filled = False
-        cluster.set_following(is_on=self._state.phase in _ON)
+        self._guard_writes()
         self.end()
 
     def end(self) -> None:
         """Show the results of a batch that was written."""
+        self._staged.end_batch()
         self.state = FollowState()
         self.state.CopyFrom(self._state)
         self.is_on, self.is_filling = self.state.phase in _ON, self.state.phase == FollowState.FILLING
+
+    @property
+    def has_level_2(self) -> bool:
+        """Below that level, its steps and fields must change nothing, as on members that don't know them."""
+        return self._cluster.features.level >= HISTORY_LEVEL
 
     @property
     def is_empty(self) -> bool:
@@ -97,6 +117,7 @@ class Following:
         store, auth = self._store, self._auth
         return (
             self._state.phase == FollowState.NONE
+            and not self._state.fenced_by
             and (store.writer_revision, store.writer_compact_revision) == (FIRST_REVISION, NEVER_COMPACTED)
             and not (len(self._lessor) or auth.user_names() or auth.role_names())
         )
@@ -113,7 +134,9 @@ class Following:
 
     def refusal(self) -> ApplyError:
         """Return the error for a change that only FOLLOW commands may make at present."""
-        return FollowingError()
+        if not self._state.fenced_by:
+            return FollowingError()
+        return FollowRefusedError(f"this cluster was switched to {self._state.replaced_by}; write there")
 
     def check_empty(self) -> None:
         if not self.is_empty:
@@ -136,13 +159,18 @@ class Following:
             result.header.revision = self._store.writer_revision
         if (after := self._state.SerializeToString()) != before:
             batch.put(FOLLOW_KEY, after)
-            self._cluster.set_following(is_on=self._state.phase in _ON)
+            self._guard_writes()
         return result
+
+    def _guard_writes(self) -> None:
+        self._cluster.set_following(is_on=self._state.phase in _ON or bool(self._state.fenced_by))
 
     def _step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
         state = self._state
         if request.step == FollowRequest.ATTACH:
             self._attach(request, batch)
+        elif request.step in FENCE_STEPS and self.has_level_2:
+            self._fence(request)
         elif state.phase == FollowState.NONE:
             raise FollowRefusedError("this cluster follows no source")
         elif state.phase == FollowState.SWITCHED:
@@ -157,10 +185,16 @@ class Following:
         elif request.step == FollowRequest.FORCE_SWITCH:
             self._check_filled()
             state.was_forced = True
-            self._promote(batch)
-        elif request.attempt != state.attempt:
+            self._promote(request, batch)
+        elif request.step == FollowRequest.UNSTAGE and self.has_level_2:
+            yield from self._unstage(request.attempt, batch)
+        else:
+            yield from self._step_of_attempt(request, batch)
+
+    def _step_of_attempt(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
+        if request.attempt != self._state.attempt:
             raise _OvertakenError
-        elif request.step != FollowRequest.PART:
+        if request.step != FollowRequest.PART:
             yield from self._followers_step(request, batch)
         elif request.is_last:
             whole = b"".join((*self._parts, request.data))
@@ -173,17 +207,38 @@ class Following:
             self._parts.append(request.data)
 
     def _followers_step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
-        state, copying = self._state, self._copying
+        state = self._state
         if request.step == FollowRequest.GIVE_UP:
             state.problem = request.text[:_MAX_TEXT_CHARACTERS]
         elif request.step == FollowRequest.FENCE:
             if request.switch_id not in (0, state.switch_id):
                 raise _OvertakenError
             state.fence_id = request.switch_id
-        elif self._cluster.is_corrupt:
+        elif request.step == FollowRequest.NOTE and self.has_level_2:
+            state.alarm_id = request.switch_id or state.alarm_id
+            self._note(request)
+        else:
+            yield from self._data_step(request, batch)
+            if request.step in FILL_STEPS:  # the stored steps no longer fit the copy
+                self._staged.clear(batch)
+
+    def _unstage(self, attempt: int, batch: WriteBatch) -> Steps[None]:
+        state = self._state
+        if state.staged_steps:
+            # Only the follower knows that it has stored all steps.
+            if state.phase == FollowState.FOLLOWING and attempt != state.attempt:
+                raise _OvertakenError
+            yield from self._data_step(self._staged.first(), batch)
+            self._staged.drop_first(batch)
+
+    def _data_step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
+        state, copying = self._state, self._copying
+        if self._cluster.is_corrupt:
             raise CorruptClusterError
-        elif self._cluster.has_no_space:
+        if self._cluster.has_no_space:
             raise NoSpaceError
+        if request.step == FollowRequest.STAGE and state.phase == FollowState.FOLLOWING and self.has_level_2:
+            self._staged.append(request.data, batch)
         elif request.step in (FollowRequest.FILL, FollowRequest.REFILL):
             self.has_filled = True
             if request.step == FollowRequest.FILL:
@@ -194,6 +249,7 @@ class Following:
             if state.switch_id:
                 state.switch_id, state.refusal = 0, "the cluster had to be filled again"
             state.phase = FollowState.FILLING
+            self._note(request)
         elif request.step == FollowRequest.END_FILL and state.phase == FollowState.FILLING:
             self.has_filled = True
             yield from copying.end_fill(request.revision, request.data, batch)
@@ -207,7 +263,7 @@ class Following:
             if not is_asked or request.revision != self._store.writer_revision:
                 raise _OvertakenError
             state.pause_ms = request.pause_ms
-            self._promote(batch)
+            self._promote(request, batch)
         else:
             raise MalformedCommandError(f"step {request.step} in phase {state.phase}")
 
@@ -232,15 +288,43 @@ class Following:
         state.follower, state.attempt, state.passes_on = wanted.follower, wanted.attempt, wanted.passes_on
         state.source, state.problem = wanted.source[:_MAX_TEXT_CHARACTERS], ""
         self._drop_parts(batch)
+        if state.phase == FollowState.FOLLOWING:
+            self._staged.clear(batch)
+
+    def _note(self, request: FollowRequest) -> None:
+        if self.has_level_2:
+            state = self._state
+            state.source_mark = request.source_mark or state.source_mark
+            state.synced_ms = request.synced_ms or state.synced_ms
+            state.source_revision = request.source_revision or state.source_revision
+
+    def _fence(self, request: FollowRequest) -> None:
+        state, owner = self._state, request.switch_id
+        if request.step == FollowRequest.RESUME_WRITES:
+            state.lifted_id = owner
+            if state.fenced_by == owner:
+                state.fenced_by, state.replaced_by = 0, ""
+        elif state.fenced_by not in (0, owner):
+            raise FollowRefusedError(f"the source was already switched to {state.replaced_by}")
+        elif self._cluster.alarms.corrupt_members:  # perhaps the fence of an older follower
+            raise FollowRefusedError("the source has a CORRUPT alarm")
+        elif state.phase in _ON:
+            raise FollowRefusedError(f"the source itself follows {state.source}")
+        elif owner in (0, state.lifted_id):
+            raise FollowRefusedError("the fence of this switch was lifted")
+        else:
+            state.fenced_by, state.replaced_by = owner, request.text[:_MAX_TEXT_CHARACTERS]
 
     def _check_filled(self) -> None:
         if self._state.phase == FollowState.FILLING:
             raise FollowRefusedError("this cluster is still being filled, so its data is incomplete")
 
-    def _promote(self, batch: WriteBatch) -> None:
+    def _promote(self, request: FollowRequest, batch: WriteBatch) -> None:
         state = self._state
         state.phase, state.switched_revision = FollowState.SWITCHED, self._store.writer_revision
         state.switch_id, state.refusal, state.problem = 0, "", ""
+        self._note(request)
+        self._staged.clear(batch)
         self._drop_parts(batch)
 
     def _drop_parts(self, batch: WriteBatch) -> None:

@@ -48,6 +48,23 @@ class FollowState(_message.Message):
     FOLLOWING: FollowState.Phase.ValueType  # 2
     SWITCHED: FollowState.Phase.ValueType  # 3
 
+    class _Verdict:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _VerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[FollowState._Verdict.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        NO_VERDICT: FollowState._Verdict.ValueType  # 0
+        OTHER_HISTORY: FollowState._Verdict.ValueType  # 1
+        """The source was not proven to continue the copy.  Only a person's word lets a follower attach."""
+
+    class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper):
+        """`problem` may begin with one of these names and a colon.  Feature level 1 has no other field for it."""
+
+    NO_VERDICT: FollowState.Verdict.ValueType  # 0
+    OTHER_HISTORY: FollowState.Verdict.ValueType  # 1
+    """The source was not proven to continue the copy.  Only a person's word lets a follower attach."""
+
     PHASE_FIELD_NUMBER: _builtins.int
     SOURCE_ID_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
@@ -62,6 +79,16 @@ class FollowState(_message.Message):
     SWITCHED_REVISION_FIELD_NUMBER: _builtins.int
     WAS_FORCED_FIELD_NUMBER: _builtins.int
     PAUSE_MS_FIELD_NUMBER: _builtins.int
+    SOURCE_MARK_FIELD_NUMBER: _builtins.int
+    SYNCED_MS_FIELD_NUMBER: _builtins.int
+    SOURCE_REVISION_FIELD_NUMBER: _builtins.int
+    ALARM_ID_FIELD_NUMBER: _builtins.int
+    STAGED_STEPS_FIELD_NUMBER: _builtins.int
+    FIRST_STAGED_FIELD_NUMBER: _builtins.int
+    STAGED_BYTES_FIELD_NUMBER: _builtins.int
+    FENCED_BY_FIELD_NUMBER: _builtins.int
+    REPLACED_BY_FIELD_NUMBER: _builtins.int
+    LIFTED_ID_FIELD_NUMBER: _builtins.int
     phase: Global___FollowState.Phase.ValueType
     source_id: _builtins.int
     """The source's cluster ID, and its endpoints for people to read."""
@@ -84,6 +111,24 @@ class FollowState(_message.Message):
     """The last revision that came from the source."""
     was_forced: _builtins.bool
     pause_ms: _builtins.int
+    source_mark: _builtins.bytes
+    """The rest needs feature level 2.
+    What the follower knows of the source's history.  Members don't read it.
+    """
+    synced_ms: _builtins.int
+    """The copy has all that the source had at this time, in ms since 1970; 0 if unknown."""
+    source_revision: _builtins.int
+    alarm_id: _builtins.int
+    """The last switch that has raised an alarm at a source that keeps no ID with it."""
+    staged_steps: _builtins.int
+    """The stored steps of a refill.  In the phase FILLING, they are enough to complete the copy."""
+    first_staged: _builtins.int
+    staged_bytes: _builtins.int
+    fenced_by: _builtins.int
+    """As a source: the switch that has stopped this cluster, or 0, and the endpoints of that switch's cluster."""
+    replaced_by: _builtins.str
+    lifted_id: _builtins.int
+    """The last switch that has lifted its fence here.  Its STOP_WRITES may still be under way."""
     def __init__(
         self,
         *,
@@ -101,10 +146,20 @@ class FollowState(_message.Message):
         switched_revision: _builtins.int = ...,
         was_forced: _builtins.bool = ...,
         pause_ms: _builtins.int = ...,
+        source_mark: _builtins.bytes = ...,
+        synced_ms: _builtins.int = ...,
+        source_revision: _builtins.int = ...,
+        alarm_id: _builtins.int = ...,
+        staged_steps: _builtins.int = ...,
+        first_staged: _builtins.int = ...,
+        staged_bytes: _builtins.int = ...,
+        fenced_by: _builtins.int = ...,
+        replaced_by: _builtins.str = ...,
+        lifted_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "fence_id", b"fence_id", "follower", b"follower", "passes_on", b"passes_on", "pause_ms", b"pause_ms", "phase", b"phase", "problem", b"problem", "refusal", b"refusal", "skips_hash", b"skips_hash", "source", b"source", "source_id", b"source_id", "switch_id", b"switch_id", "switched_revision", b"switched_revision", "was_forced", b"was_forced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_id", b"alarm_id", "attempt", b"attempt", "fence_id", b"fence_id", "fenced_by", b"fenced_by", "first_staged", b"first_staged", "follower", b"follower", "lifted_id", b"lifted_id", "passes_on", b"passes_on", "pause_ms", b"pause_ms", "phase", b"phase", "problem", b"problem", "refusal", b"refusal", "replaced_by", b"replaced_by", "skips_hash", b"skips_hash", "source", b"source", "source_id", b"source_id", "source_mark", b"source_mark", "source_revision", b"source_revision", "staged_bytes", b"staged_bytes", "staged_steps", b"staged_steps", "switch_id", b"switch_id", "switched_revision", b"switched_revision", "synced_ms", b"synced_ms", "was_forced", b"was_forced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -124,6 +179,7 @@ class FollowRequest(_message.Message):
         ATTACH: FollowRequest._Step.ValueType  # 1
         """Anybody with the role root may take these steps.
         Become the follower, if `attempt` is still that of the state.  Has `attach`.
+        After a verdict, `revision` must be the cluster's.
         """
         ASK_SWITCH: FollowRequest._Step.ValueType  # 2
         REFUSE_SWITCH: FollowRequest._Step.ValueType  # 3
@@ -140,19 +196,34 @@ class FollowRequest(_message.Message):
         END_FILL: FollowRequest._Step.ValueType  # 8
         """The snapshot was at `revision`.  `data` are changes with its leases, users and compaction mark."""
         CHANGES: FollowRequest._Step.ValueType  # 9
-        """`data` are the next changes."""
+        """`data` are the next changes.  During a fill, only users."""
         FENCE: FollowRequest._Step.ValueType  # 10
         """The source is about to be stopped for `switch_id`; with 0, it takes writes again."""
         PROMOTE: FollowRequest._Step.ValueType  # 11
         """The source was stopped for `switch_id` at `revision`."""
         GIVE_UP: FollowRequest._Step.ValueType  # 12
         """`text` says why."""
+        NOTE: FollowRequest._Step.ValueType  # 13
+        """The rest needs feature level 2.
+        Store `source_mark`, or `switch_id` as the `alarm_id`.
+        """
+        STAGE: FollowRequest._Step.ValueType  # 14
+        """`data` is the next request of a refill, to be stored."""
+        UNSTAGE: FollowRequest._Step.ValueType  # 15
+        """Carry out the next stored request.  Only the first one needs the `attempt`."""
+        STOP_WRITES: FollowRequest._Step.ValueType  # 16
+        """These go to the source, and need no `attempt`.
+        Refuse changes on behalf of `switch_id`, unless another switch came first.  `text` is `replaced_by`.
+        """
+        RESUME_WRITES: FollowRequest._Step.ValueType  # 17
+        """Lift the fence if `switch_id` owns it."""
 
     class Step(_Step, metaclass=_StepEnumTypeWrapper): ...
     UNKNOWN: FollowRequest.Step.ValueType  # 0
     ATTACH: FollowRequest.Step.ValueType  # 1
     """Anybody with the role root may take these steps.
     Become the follower, if `attempt` is still that of the state.  Has `attach`.
+    After a verdict, `revision` must be the cluster's.
     """
     ASK_SWITCH: FollowRequest.Step.ValueType  # 2
     REFUSE_SWITCH: FollowRequest.Step.ValueType  # 3
@@ -169,13 +240,27 @@ class FollowRequest(_message.Message):
     END_FILL: FollowRequest.Step.ValueType  # 8
     """The snapshot was at `revision`.  `data` are changes with its leases, users and compaction mark."""
     CHANGES: FollowRequest.Step.ValueType  # 9
-    """`data` are the next changes."""
+    """`data` are the next changes.  During a fill, only users."""
     FENCE: FollowRequest.Step.ValueType  # 10
     """The source is about to be stopped for `switch_id`; with 0, it takes writes again."""
     PROMOTE: FollowRequest.Step.ValueType  # 11
     """The source was stopped for `switch_id` at `revision`."""
     GIVE_UP: FollowRequest.Step.ValueType  # 12
     """`text` says why."""
+    NOTE: FollowRequest.Step.ValueType  # 13
+    """The rest needs feature level 2.
+    Store `source_mark`, or `switch_id` as the `alarm_id`.
+    """
+    STAGE: FollowRequest.Step.ValueType  # 14
+    """`data` is the next request of a refill, to be stored."""
+    UNSTAGE: FollowRequest.Step.ValueType  # 15
+    """Carry out the next stored request.  Only the first one needs the `attempt`."""
+    STOP_WRITES: FollowRequest.Step.ValueType  # 16
+    """These go to the source, and need no `attempt`.
+    Refuse changes on behalf of `switch_id`, unless another switch came first.  `text` is `replaced_by`.
+    """
+    RESUME_WRITES: FollowRequest.Step.ValueType  # 17
+    """Lift the fence if `switch_id` owns it."""
 
     STEP_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
@@ -188,6 +273,9 @@ class FollowRequest(_message.Message):
     KEPT_FIELD_NUMBER: _builtins.int
     SKIPS_HASH_FIELD_NUMBER: _builtins.int
     PAUSE_MS_FIELD_NUMBER: _builtins.int
+    SOURCE_MARK_FIELD_NUMBER: _builtins.int
+    SYNCED_MS_FIELD_NUMBER: _builtins.int
+    SOURCE_REVISION_FIELD_NUMBER: _builtins.int
     step: Global___FollowRequest.Step.ValueType
     attempt: _builtins.int
     data: _builtins.bytes
@@ -199,6 +287,11 @@ class FollowRequest(_message.Message):
     """The revisions and sub-revisions of versions, in order, as pairs of big-endian 64-bit numbers."""
     skips_hash: _builtins.bool
     pause_ms: _builtins.int
+    source_mark: _builtins.bytes
+    """With NOTE and the steps of a fill."""
+    synced_ms: _builtins.int
+    """The member that takes a NOTE, PROMOTE or FORCE_SWITCH adds what it has heard."""
+    source_revision: _builtins.int
     @_builtins.property
     def attach(self) -> Global___FollowState:
         """Its source_id, source, follower, attempt and passes_on count."""
@@ -217,10 +310,13 @@ class FollowRequest(_message.Message):
         kept: _builtins.bytes = ...,
         skips_hash: _builtins.bool = ...,
         pause_ms: _builtins.int = ...,
+        source_mark: _builtins.bytes = ...,
+        synced_ms: _builtins.int = ...,
+        source_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "attempt", b"attempt", "data", b"data", "is_last", b"is_last", "kept", b"kept", "pause_ms", b"pause_ms", "revision", b"revision", "skips_hash", b"skips_hash", "step", b"step", "switch_id", b"switch_id", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "attempt", b"attempt", "data", b"data", "is_last", b"is_last", "kept", b"kept", "pause_ms", b"pause_ms", "revision", b"revision", "skips_hash", b"skips_hash", "source_mark", b"source_mark", "source_revision", b"source_revision", "step", b"step", "switch_id", b"switch_id", "synced_ms", b"synced_ms", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -277,6 +373,9 @@ class FollowStatusResponse(_message.Message):
     SOURCE_REVISION_FIELD_NUMBER: _builtins.int
     LAG_S_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_LAG_KNOWN_FIELD_NUMBER: _builtins.int
+    HAS_LEVEL_2_FIELD_NUMBER: _builtins.int
+    SPARES_PROBES_FIELD_NUMBER: _builtins.int
     auth_revision: _builtins.int
     is_auth_enabled: _builtins.bool
     has_follower: _builtins.bool
@@ -286,6 +385,10 @@ class FollowStatusResponse(_message.Message):
     """This member has everything that the source had this long ago."""
     problem: _builtins.str
     """Why the cluster doesn't follow at the moment."""
+    is_lag_known: _builtins.bool
+    """Otherwise `lag_s` may be only the member's uptime, and the true lag longer."""
+    has_level_2: _builtins.bool
+    spares_probes: _builtins.bool
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
@@ -301,10 +404,13 @@ class FollowStatusResponse(_message.Message):
         source_revision: _builtins.int = ...,
         lag_s: _builtins.float = ...,
         problem: _builtins.str = ...,
+        is_lag_known: _builtins.bool = ...,
+        has_level_2: _builtins.bool = ...,
+        spares_probes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_revision", b"auth_revision", "has_follower", b"has_follower", "header", b"header", "is_auth_enabled", b"is_auth_enabled", "lag_s", b"lag_s", "problem", b"problem", "source_revision", b"source_revision", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_revision", b"auth_revision", "has_follower", b"has_follower", "has_level_2", b"has_level_2", "header", b"header", "is_auth_enabled", b"is_auth_enabled", "is_lag_known", b"is_lag_known", "lag_s", b"lag_s", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -321,12 +427,15 @@ class RelayRequest(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     ANSWERS_FIELD_NUMBER: _builtins.int
     IS_LEAVING_FIELD_NUMBER: _builtins.int
+    SPARES_PROBES_FIELD_NUMBER: _builtins.int
     follower: _builtins.int
     source_revision: _builtins.int
     """0 if the source didn't answer."""
     problem: _builtins.str
     is_leaving: _builtins.bool
     """Send no more calls, and end the stream once all are answered."""
+    spares_probes: _builtins.bool
+    """The source can be stopped without an alarm, so its health probes survive a switch."""
     @_builtins.property
     def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___RelayAnswer]: ...
     def __init__(
@@ -337,10 +446,11 @@ class RelayRequest(_message.Message):
         problem: _builtins.str = ...,
         answers: _abc.Iterable[Global___RelayAnswer] | None = ...,
         is_leaving: _builtins.bool = ...,
+        spares_probes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "follower", b"follower", "is_leaving", b"is_leaving", "problem", b"problem", "source_revision", b"source_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "follower", b"follower", "is_leaving", b"is_leaving", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

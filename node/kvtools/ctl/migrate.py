@@ -6,8 +6,9 @@ import logging
 import signal
 import sys
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from kvclient.client import Client
@@ -22,9 +23,17 @@ from kvtools.ctl.app import LazyGroup, global_options
 from kvtools.ctl.session import CommandFailedError, ask_password, session
 from kvtools.ctl.values import DURATION
 
+if TYPE_CHECKING:
+    from kvtools.migrate.follower import Follower
+
 __all__ = ["migrate"]
 
 T = TypeVar("T")
+
+_PROBES = (
+    "the switch stops the source with an alarm, which fails its health probes.  First turn off its liveness"
+    " probe, hooks that remove members, and automatic restores, or the way back can be lost"
+)
 
 
 def _source_option(name: str, metavar: str, text: str) -> click.Option:
@@ -57,23 +66,37 @@ def _follow(**params: Any) -> None:
                 passes_on=params["pass_on"],
                 scratch=params["scratch_dir"],
                 max_pause_s=params["max_pause"],
+                replaces_at=params["replace_copy_at"] or 0,
             )
-            stopped = asyncio.Event()
-            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
-            running, stopping = asyncio.create_task(follower.run()), asyncio.create_task(stopped.wait())
-            try:
-                await asyncio.wait((running, stopping), return_when=asyncio.FIRST_COMPLETED)
-                if running.done():
-                    return running.result()
-                await follower.leave()
-                return None
-            finally:
-                running.cancel()
-                stopping.cancel()
-                await asyncio.gather(running, stopping, return_exceptions=True)
+            return await _run_until_signal(follower)
 
     if (state := _run(follow)) is not None:
         _print_switched(state)
+
+
+async def _run_until_signal(follower: "Follower") -> FollowState | None:
+    """The first signal lets the follower finish its calls and a switch.  A second one ends it at once."""
+    signals: asyncio.Queue[int] = asyncio.Queue()
+    received = 0
+    for number in (signal.SIGTERM, signal.SIGINT):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, signals.put_nowait, number)
+
+    async def stop() -> None:
+        nonlocal received
+        received = await signals.get()
+        asyncio.get_running_loop().add_signal_handler(received, running.cancel)
+        await follower.leave()
+        running.cancel()
+
+    running, stopping = asyncio.create_task(follower.run()), asyncio.create_task(stop())
+    await asyncio.wait([running])
+    stopping.cancel()
+    if not running.cancelled():
+        return running.result()
+    if received == signal.SIGINT:
+        raise click.Abort
+    return None
 
 
 migrate = LazyGroup(
@@ -106,6 +129,14 @@ migrate = LazyGroup(
             type=click.Path(exists=True, file_okay=False, path_type=Path),
             help="Directory for a temporary copy of the source's snapshot.",
         ),
+        click.Option(
+            ["--replace-copy-at"],
+            type=click.IntRange(1, 2**63 - 1),
+            metavar="REVISION",
+            envvar="KVCTL_REPLACE_COPY_AT",
+            help="If the cluster's copy is at this revision, replace it although the source is not proven to"
+            " be the same.  Keys that the source lacks are lost.",
+        ),
         *global_options(has_environment=False),
     ],
     help="Follow a running etcd or kvcluster, and take over from it.\n\n"
@@ -119,28 +150,49 @@ migrate = LazyGroup(
 def status() -> None:
     """Show whether the cluster follows a source, and its lag."""
     found = _run(control.status)
-    state, revision = found.state, found.header.revision
+    state = found.state
     if not session().is_plain:
         write_line(json.dumps(_fields(found)))
-    elif state.phase == FollowState.NONE:
+        return
+    if state.phase == FollowState.NONE:
         write_line("This cluster follows no source.")
-        if found.problem:
-            write_line(f"Problem: {found.problem}")
     elif state.phase == FollowState.SWITCHED:
-        _print_switched(state)
+        write_line(f"{_switched(state)}  {_past_move(state)}")
     else:
-        doing = "Following" if state.phase == FollowState.FOLLOWING else "Being filled from"
-        write_line(f"{doing} {state.source} at revision {revision}")
-        write_line(f"Lag: {found.source_revision - revision} revisions, {found.lag_s:.1f} s")
-        if state.phase == FollowState.FOLLOWING:
-            passes_on = state.passes_on and not found.is_auth_enabled
-            write_line("Writes: " + ("passed on to the source" if passes_on else "wait for the switch"))
-        for name, text in (
-            ("Switch", "under way" if state.switch_id else state.refusal and f"refused: {state.refusal}"),
-            ("Problem", found.problem),
-        ):
-            if text:
-                write_line(f"{name}: {text}")
+        _print_following(found)
+    if state.fenced_by:
+        write_line(f"Writes: refused, because this cluster was switched to {state.replaced_by}")
+    if found.problem:
+        write_line(f"Problem: {found.problem}")
+
+
+def _print_following(found: FollowStatusResponse) -> None:
+    state, revision = found.state, found.header.revision
+    doing = "Following" if state.phase == FollowState.FOLLOWING else "Being filled from"
+    write_line(f"{doing} {state.source} at revision {revision}")
+    revisions = ("at least " if found.problem else "") + str(found.source_revision - revision)
+    seconds = ("" if control.is_lag_known(found) else "at least ") + f"{found.lag_s:.1f}"
+    write_line(f"Lag: {revisions} revisions, {seconds} s")
+    if state.fence_id:
+        write_line(
+            "Writes: the source may be stopped, so nobody takes writes until a follower finishes or undoes"
+            " the switch"
+        )
+    elif state.phase == FollowState.FOLLOWING:
+        passing = "fail until the problem is solved" if found.problem else "passed on to the source"
+        passes_on = state.passes_on and not found.is_auth_enabled
+        write_line("Writes: " + (passing if passes_on else "wait for the switch"))
+    if state.switch_id:
+        write_line("Switch: " + ("interrupted" if found.problem else "under way"))
+    elif state.refusal:
+        write_line(f"Switch: refused: {state.refusal}")
+    if not found.problem:
+        _warn_of_probes(found)
+
+
+def _warn_of_probes(found: FollowStatusResponse) -> None:
+    if found.state.phase == FollowState.FOLLOWING and not found.spares_probes:
+        click.echo(f"Warning: {_PROBES}.", err=True)
 
 
 @migrate.command("switch")
@@ -155,20 +207,35 @@ def status() -> None:
 def switch(force: bool, skip_hash_check: bool, timeout: float) -> None:
     """Stop the source's writes, compare both sides, and let this cluster take over."""
 
-    async def forced(client: Client) -> tuple[FollowStatusResponse, FollowState]:
-        return await control.status(client), await control.force_switch(client)
+    async def take_over(client: Client) -> None:
+        before = await control.status(client)
+        if before.state.phase == FollowState.SWITCHED:
+            raise FollowError(
+                f"this cluster has switched already, at revision {before.state.switched_revision}."
+                f"  {_past_move(before.state)}  Another move needs a new cluster"
+            )
+        if force:
+            _print_forced(before, await control.force_switch(client))
+        else:
+            _warn_of_probes(before)
+            _print_switched(await control.switch(client, timeout_s=timeout, skips_hash=skip_hash_check))
 
-    if not force:
-        _print_switched(_run(lambda one: control.switch(one, timeout_s=timeout, skips_hash=skip_hash_check)))
+    _run(take_over)
+
+
+def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
+    seen = max(before.source_revision, state.switched_revision)
+    if not session().is_plain:
+        revisions = {"revision": state.switched_revision, "source_revision": seen}
+        write_line(json.dumps(_fields(before) | _state_fields(state) | revisions))
         return
-    before, state = _run(forced)
     _print_switched(state)
-    if before.state.phase == FollowState.FOLLOWING and session().is_plain:
-        seen = max(before.source_revision, state.switched_revision)
-        write_line(
-            f"It has all that the source had {before.lag_s:.1f} s ago.  The source was last seen at revision"
-            f" {seen}."
-        )
+    age = f"It has all that the source had {before.lag_s:.1f} s ago."
+    if not control.is_lag_known(before):
+        age = f"The age of its data is unknown, but at least {before.lag_s:.1f} s."
+    write_line(f"{age}  The source was last seen at revision {seen}, and may have gone on since.")
+    if before.problem:
+        write_line(f"Before the switch: {before.problem}")
 
 
 def _run(work: Callable[[Client], Awaitable[T]]) -> T:
@@ -183,13 +250,21 @@ def _run(work: Callable[[Client], Awaitable[T]]) -> T:
 def _print_switched(state: FollowState) -> None:
     if not session().is_plain:
         write_line(json.dumps(_state_fields(state)))
-    elif state.was_forced:
-        write_line(f"Switched by force at revision {state.switched_revision}.  The source was not stopped.")
     else:
-        write_line(
-            f"Switched at revision {state.switched_revision}, after a pause of {state.pause_ms} ms."
-            "  The source takes no more writes."
-        )
+        source = "was not stopped" if state.was_forced else "takes no more writes"
+        write_line(f"{_switched(state)}  The source {source}.")
+
+
+def _switched(state: FollowState) -> str:
+    if state.was_forced:
+        return f"Switched by force at revision {state.switched_revision}."
+    return f"Switched at revision {state.switched_revision}, after a pause of {state.pause_ms} ms."
+
+
+def _past_move(state: FollowState) -> str:
+    """The cluster doesn't know what has become of its source."""
+    since = f"{datetime.fromtimestamp(state.synced_ms // 1000, UTC):%FT%TZ}" if state.synced_ms else "then"
+    return f"It has not followed {state.source} since {since}."
 
 
 def _state_fields(state: FollowState) -> dict[str, object]:
@@ -201,6 +276,9 @@ def _state_fields(state: FollowState) -> dict[str, object]:
         "switched_revision": state.switched_revision,
         "was_forced": state.was_forced,
         "pause_ms": state.pause_ms,
+        "other_history": control.has_verdict(state),
+        "source_may_be_stopped": bool(state.fence_id),
+        "replaced_by": state.replaced_by,
     }
 
 
@@ -209,6 +287,7 @@ def _fields(found: FollowStatusResponse) -> dict[str, object]:
         "revision": found.header.revision,
         "source_revision": found.source_revision,
         "lag_s": round(found.lag_s, 3),
+        "is_lag_known": control.is_lag_known(found),
         "has_follower": found.has_follower,
         "problem": found.problem,
     }

@@ -14,13 +14,17 @@ from pathlib import Path
 from typing import Final
 
 from kvclient.client import Client
+from kvclient.follow import control
+from kvclient.follow.errors import OtherSourceError
 from kvnode.backup.changes import Change, Kind, encode_leases, encode_records
 from kvnode.backup.replay import is_about_users
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.mvcc.records import key_of_record
 from kvnode.pb.follow_pb2 import FollowRequest
+from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.keyspace import LEASE_PREFIX, REVISION_PREFIX, is_seal_key, split_revision_key
 
+from kvtools.changes.continuity import digest_of
 from kvtools.changes.download import downloaded
 from kvtools.changes.errors import BackupError
 from kvtools.migrate.steps import PART_BYTES, Steps
@@ -38,42 +42,77 @@ _REPORT_S: Final = 10.0
 log = logging.getLogger(__name__)
 
 
-async def fill(source: Client, steps: Steps, revision: int, scratch: Path | None) -> None:
-    """Bring a cluster that is at ``revision`` to the source's current state."""
+async def fill(
+    source: Client,
+    steps: Steps,
+    revision: int,
+    scratch: Path | None,
+    *,
+    mark: bytes = b"",
+    stages: bool = False,
+    digests: set[int] | None = None,
+) -> None:
+    """Bring a cluster that is at ``revision`` to the source's current state.
+
+    Args:
+        mark: The cluster stores it together with the first records.
+        stages: Whether the cluster gets all steps before it carries out the first.
+        digests: See `fill_requests`.
+    """
+    log.info("filling the cluster from a snapshot of %s", ",".join(source.endpoints))
     loop = asyncio.get_running_loop()
     async with downloaded(source, scratch) as path:
-        requests, thread = _requests_of(path, revision), ThreadPoolExecutor(1)
+        requests, thread = _requests_of(path, revision, digests), ThreadPoolExecutor(1)
         reading = loop.run_in_executor(thread, next, requests, None)
         try:
-            reported_s = loop.time()
+            reported_s, sent_bytes = loop.time(), 0
             while (request := await reading) is not None:
                 reading = loop.run_in_executor(thread, next, requests, None)
-                reached = (await steps.send(request)).header.revision
+                request.source_mark = mark
+                if stages:
+                    request = FollowRequest(step=FollowRequest.STAGE, data=request.SerializeToString())
+                await steps.send(request)
+                sent_bytes += len(request.data)
                 if loop.time() > reported_s + _REPORT_S:
                     reported_s = loop.time()
-                    log.info("filled up to revision %d", reached)
+                    log.info("sent %d MiB of the snapshot", sent_bytes >> 20)
         finally:
             # The thread uses the file, which is closed next.
             reading.cancel()
             await loop.run_in_executor(thread, requests.close)
             thread.shutdown()
+    if stages:
+        begun = await steps.send(FollowRequest(step=FollowRequest.UNSTAGE))
+        await control.finish_refill(steps.target, begun.state)
 
 
-def _requests_of(path: Path, revision: int) -> Generator[FollowRequest, None, None]:
+def _requests_of(path: Path, revision: int, digests: set[int] | None) -> Generator[FollowRequest, None, None]:
     with open_snapshot(path) as snapshot:
         header = snapshot.header
-        yield from fill_requests(snapshot.records(), header.revision, header.compact_revision, revision)
+        yield from fill_requests(
+            snapshot.records(), header.revision, header.compact_revision, revision, digests
+        )
 
 
 def fill_requests(
-    records: Iterable[Record], snapshot_revision: int, compact_revision: int, revision: int
+    records: Iterable[Record],
+    snapshot_revision: int,
+    compact_revision: int,
+    revision: int,
+    digests: set[int] | None = None,
 ) -> Iterator[FollowRequest]:
-    """Yield the steps that bring a cluster at ``revision`` to the state in a snapshot's records."""
+    """Yield the steps that bring a cluster at ``revision`` to the state in a snapshot's records.
+
+    Args:
+        digests: Those of the cluster's keys, if the snapshot may be of another history.  The older keys are
+            not sent, so the cluster must have them already.
+    """
     if snapshot_revision < revision:
         raise BackupError(f"the source's snapshot has only revision {snapshot_revision}, not {revision}")
     ttls_s: dict[int, int] = {}
     users: dict[bytes, bytes] = {}
     #: By the hash of a key, its version at ``revision``.  Needed only if deletions since then were compacted.
+    #: It is empty if the cluster lacks that version.
     kept: dict[int, bytes] | None = {} if 1 < revision < compact_revision else None
     newer: Iterable[Record] = ()
     rest = (record for record in records if record[0] < REVISION_PREFIX or not is_seal_key(record[0]))
@@ -90,7 +129,12 @@ def fill_requests(
             if kept is not None and is_deletion:
                 kept.pop(hash(key_of_record(value)), None)
             elif kept is not None:
-                kept[hash(key_of_record(value))] = key[1:]
+                is_there = digests is None or digest_of(KeyValue.FromString(value)) in digests
+                kept[hash(key_of_record(value))] = key[1:] if is_there else b""
+    if kept and not all(kept.values()):
+        raise OtherSourceError(
+            f"the source's keys from before revision {revision + 1} differ from the copy's"
+        )
     users_change = Change(Kind.USERS, snapshot_revision, 0, encode_records(users))
     if revision == 1 and users:
         # Otherwise anybody could end the fill, and read what has arrived.

@@ -1,30 +1,40 @@
 """The follower: a client of a source and of the cluster that follows it.
 
 It keeps no state of its own.  Each attempt begins with what the cluster has, and ends at the first error.
+All calls to the source use one connection, and each new connection needs a new proof of the history.
 """
 
 import asyncio
 import logging
-from collections.abc import Coroutine
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from kvclient.client import Client
-from kvclient.errors import AuthenticationFailedError, CompactedError, KvClientError, PermissionDeniedError
+from kvclient.errors import (
+    AuthenticationFailedError,
+    ClientClosedError,
+    CompactedError,
+    KvClientError,
+    PermissionDeniedError,
+)
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError, SwitchedError
+from kvclient.pinned import ConnectionLostError, pinned
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 from kvnode.status import StatusCode
 
 from kvtools.changes.errors import BackupError, ForeignArchiveError
-from kvtools.changes.reader import ChangeReader, current, events_at
+from kvtools.changes.reader import ChangeReader, current
+from kvtools.changes.threads import until_one_fails
 from kvtools.migrate.feed import Feed
-from kvtools.migrate.filling import fill
+from kvtools.migrate.fence import Fence, needs_alarm
 from kvtools.migrate.forwarding import Passing
+from kvtools.migrate.proof import Proof, check_finished_move
 from kvtools.migrate.relays import Relays
 from kvtools.migrate.steps import Steps
-from kvtools.migrate.switching import Switch, compare, lift_fence
+from kvtools.migrate.switching import Switch, lift_fence
 from kvtools.migrate.voters import prefer_voter
 
 __all__ = ["Follower"]
@@ -36,8 +46,8 @@ _POLL_S: Final = 1.0
 _FIRST_RETRY_S: Final = 0.05
 _MAX_RETRY_S: Final = 2.0
 _REPORT_TIMEOUT_S: Final = 2.0
-_LAST_REVISION_TIMEOUT_S: Final = 10.0
-_START_ANEW: Final = "To follow this source, start with a new cluster"
+#: How often to ask whether something else has stopped the source.  etcd puts that question through its log.
+_LOOKS_PER_FENCE_CHECK: Final = 4
 
 log = logging.getLogger(__name__)
 
@@ -49,6 +59,8 @@ class Follower:
         passes_on: Whether the cluster's writes and linearizable reads go to the source.
         scratch: The directory for the source's snapshot.
         max_pause_s: A switch is refused if it would stop writes for longer.
+        replaces_at: While the copy has this revision, it may be replaced from a source that is not proven to
+            be the same.
     """
 
     def __init__(
@@ -59,6 +71,7 @@ class Follower:
         passes_on: bool = True,
         scratch: Path | None = None,
         max_pause_s: float = 5.0,
+        replaces_at: int = 0,
     ) -> None:
         self._source, self._target = source, target
         self._passes_on, self._scratch, self._max_pause_s = passes_on, scratch, max_pause_s
@@ -67,7 +80,13 @@ class Follower:
         self._relays = Relays(target, self._passing, self._id)
         #: Set once this follower has attached.
         self._steps: Steps | None = None
-        self._needs_fill = self._needs_check = False
+        self._replaces_at = replaces_at
+        self._proof: Proof | None = None
+        self._raised: set[int] = set()
+        #: Whether something else has stopped the source, whose revision then says nothing about the lag.
+        self._is_source_stopped = False
+        self._has_begun = False
+        self._pause_s = _FIRST_RETRY_S
 
     async def run(self) -> FollowState:
         """Follow until the cluster has switched, and return its state then.
@@ -76,39 +95,72 @@ class Follower:
             FollowError: The cluster can't follow this source, or has another follower now.
         """
         try:
-            await _until_one_fails(self._attempts(), self._relays.run(), self._report())
+            await until_one_fails(self._attempts(), self._relays.run(), self._report())
         except SwitchedError as switched:
+            self._passing.is_fencing = False
             return switched.state
+        finally:
+            if self._passing.is_fencing:
+                log.error("a switch is unfinished: the source may refuse writes until a follower runs again")
         raise AssertionError("following ends only with an exception")
 
     async def leave(self) -> None:
-        """Finish the calls that were passed on, so that cancelling `run` lets none of them fail."""
+        """Prepare for cancelling `run`: finish the calls that were passed on, and a switch's pause."""
         await self._relays.leave()
         if (feed := self._passing.feed) is not None:
             with suppress(TimeoutError, BackupError):
                 async with asyncio.timeout(_REPORT_TIMEOUT_S):
                     await feed.sync()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * self._max_pause_s):
+                while self._passing.is_fencing:
+                    await asyncio.sleep(_FIRST_RETRY_S)
 
     async def _attempts(self) -> None:
-        pause_s = _FIRST_RETRY_S
         while True:
             try:
-                await self._attempt()
+                await control.finish_refill(self._target, (await self._status()).state)
+                async with pinned(self._source) as source:
+                    await self._use_connection(source)
             except SwitchedError:
                 await self._relays.leave()
                 raise
+            except (KvClientError, BackupError) as error:
+                await self._back_off(error)
+
+    async def _use_connection(self, source: Client) -> None:
+        """A proof can take long, so it outlasts the failures that are not the connection's."""
+        proof = self._proof = Proof(source, self._target, self._replaces_at, self._scratch)
+        while True:
+            try:
+                await self._attempt(proof)
             except FollowError as error:
-                if self._steps is not None:
-                    with suppress(KvClientError):
-                        await self._steps.send(FollowRequest(step=FollowRequest.GIVE_UP, text=str(error)))
+                with suppress(KvClientError, FollowError):
+                    await self._give_up(source, error)
+                raise
+            except (ConnectionLostError, ForeignArchiveError):
+                self._proof = None
+                with suppress(TimeoutError):  # the writes under way may still get their answers
+                    await asyncio.wait_for(self._passing.drain(), _LOOK_S)
                 raise
             except (KvClientError, BackupError) as error:
-                if self._steps is None and _is_refused_login(error):
-                    raise FollowError(f"{error}; the follower needs the role root on both sides") from None
-                pause_s = min(2 * pause_s, _MAX_RETRY_S) if self._passing.problem else _FIRST_RETRY_S
-                cause = "the source was replaced" if isinstance(error, ForeignArchiveError) else error
-                self._set_problem(f"the follower can't go on: {cause}")
-            await asyncio.sleep(pause_s)
+                await self._back_off(error)
+
+    async def _give_up(self, source: Client, error: FollowError) -> None:
+        if self._steps is not None:
+            await control.give_up(self._target, self._steps.attempt, str(error))
+            state = (await control.status(self._target)).state
+            if state.phase != FollowState.SWITCHED and state.fence_id not in (0, state.switch_id):
+                await lift_fence(source, self._steps, state.fence_id, self._raised)
+                self._passing.is_fencing = False
+
+    async def _back_off(self, error: Exception) -> None:
+        if self._steps is None and _is_refused_login(error):
+            raise FollowError(f"{error}; the follower needs the role root on both sides") from None
+        cause = "the source was replaced" if isinstance(error, ForeignArchiveError) else error
+        self._set_problem(f"the follower can't go on: {cause}")
+        await asyncio.sleep(self._pause_s)
+        self._pause_s = min(2 * self._pause_s, _MAX_RETRY_S)
 
     def _set_problem(self, problem: str) -> None:
         if problem and problem != self._passing.problem:
@@ -118,79 +170,85 @@ class Follower:
 
     async def _status(self) -> FollowStatusResponse:
         status = await control.status(self._target)
-        if status.state.phase == FollowState.SWITCHED:
-            raise SwitchedError(status.state)
-        if self._steps is not None and status.state.follower != self._id:
+        state = status.state
+        if state.phase == FollowState.SWITCHED:
+            if not self._has_begun:
+                await self._check_finished(state)
+            raise SwitchedError(state)
+        if self._steps is not None and state.follower != self._id:
             raise FollowError("another follower has taken over")
+        self._has_begun, self._passing.is_fencing = True, bool(state.fence_id)
+        self._raised |= {state.alarm_id} - {0}
+        if control.has_verdict(state) and status.header.revision != self._replaces_at:
+            raise FollowError(state.problem)
         return status
 
-    async def _attempt(self) -> None:
-        source, status = self._source, await self._status()
+    async def _check_finished(self, state: FollowState) -> None:
+        """A supervisor may restart the follower after its switch, but a person may also want a new move."""
+        try:
+            await check_finished_move(self._source, state)
+        except (FollowError, KvClientError) as error:
+            raise FollowError(
+                f"nothing was copied: this cluster took over from {state.source} earlier, at revision"
+                f" {state.switched_revision}.  Another move needs a new cluster ({error})"
+            ) from None
+
+    async def _attempt(self, proof: Proof) -> None:
+        source, passing = proof.source, self._passing
+        steps, state = await self._attach(source)
+        if state.fence_id not in (0, state.switch_id):
+            await lift_fence(source, steps, state.fence_id, self._raised)
+        await control.finish_refill(self._target, state)
+        status = await self._status()
+        if status.state.phase == FollowState.FILLING:
+            passing.problem = ""
+            await proof.complete(steps, status)
+        if not proof.is_proven:
+            passing.problem = "the follower is comparing the source's history with the copy"
+            self._relays.report()
+        await proof.prepare(steps, await self._status())
+        passing.source, passing.source_id = source, state.source_id
+        await self._follow(proof, steps)
+
+    async def _attach(self, source: Client) -> tuple[Steps, FollowState]:
+        status = await self._status()
         await prefer_voter(self._target)
         header = await current(source)
         if (header.cluster_id, header.revision) == (status.header.cluster_id, 1):
             raise FollowError("a cluster can't follow itself: --from and --endpoints name the same one")
         wanted = FollowState(
             source_id=header.cluster_id,
-            source=",".join(source.endpoints),
+            source=",".join(self._source.endpoints),
             follower=self._id,
             attempt=control.new_id(),
             passes_on=self._passes_on,
         )
-        attach = FollowRequest(step=FollowRequest.ATTACH, attach=wanted)
+        attach = FollowRequest(step=FollowRequest.ATTACH, attach=wanted, revision=self._replaces_at)
         attached = await Steps(self._target, status.state.attempt).send(attach)
-        steps = self._steps = Steps(self._target, wanted.attempt)
-        self._passing.source_id = header.cluster_id
-        state, revision = attached.state, attached.header.revision
-        if state.fence_id not in (0, state.switch_id):
-            await lift_fence(source, steps, state.fence_id)
-        is_filled = state.phase == FollowState.FOLLOWING
-        await self._check_history(revision, is_filled=is_filled)
-        if self._needs_fill or not is_filled:
-            log.info("filling the cluster from a snapshot of %s", wanted.source)
-            self._passing.problem = ""
-            self._needs_check = self._needs_check or revision > 1
-            try:
-                await fill(source, steps, revision, self._scratch)
-            except BaseException:
-                self._passing.problem = "the fill was interrupted"
-                raise
-            self._needs_fill = False
-        await self._follow(steps)
+        self._steps = Steps(self._target, wanted.attempt)
+        return self._steps, attached.state
 
-    async def _check_history(self, revision: int, *, is_filled: bool) -> None:
-        """Give up if the source was restored to an earlier state, even if it has gone on since."""
-        if (reached := (await current(self._source)).revision) < revision:
-            raise FollowError(
-                f"the source is at revision {reached}, but this cluster has {revision}: the source was"
-                f" restored, or has lost data.  {_START_ANEW}"
-            )
-        if not is_filled or revision == 1:
-            return
-        # A restore can skip revisions, so there may be no events to wait for.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_LAST_REVISION_TIMEOUT_S):
-                ours = await events_at(self._target, revision, is_serializable=True)
-                theirs = await events_at(self._source, revision)
-                if ours and theirs and ours != theirs:
-                    raise FollowError(
-                        f"the source's revision {revision} differs from this cluster's: the source was"
-                        f" restored.  {_START_ANEW}"
-                    )
-
-    async def _follow(self, steps: Steps) -> None:
-        status = await self._status()
-        revision, auth = status.header.revision, (status.auth_revision, status.is_auth_enabled)
+    async def _follow(self, proof: Proof, steps: Steps) -> None:
+        source, status = proof.source, await self._status()
+        revision = status.header.revision
+        auth = (status.auth_revision, status.is_auth_enabled) if proof.has_users else None
         reader = ChangeReader(
-            self._source, status.state.source_id, revision, poll_s=_POLL_S, auth=auth, scratch=self._scratch
+            source, status.state.source_id, revision, poll_s=_POLL_S, auth=auth, scratch=self._scratch
         )
+        if status.has_level_2:
+            await proof.note(steps, revision)
         feed = self._passing.feed = Feed(reader, steps, revision)
         try:
-            await _until_one_fails(feed.read(), feed.write(), self._obey(steps, feed))
+            await until_one_fails(
+                feed.read(),
+                feed.write(),
+                self._serve_switches(proof, steps, feed),
+                proof.keep_notes(steps, feed),
+            )
         except CompactedError as error:
             if (error.compact_revision or 0) <= feed.revision + 1:
                 raise
-            self._needs_fill = True
+            proof.needs_refill = True
             self._set_problem(
                 f"the source has compacted its history up to revision {error.compact_revision}, but this"
                 f" cluster has only {feed.revision}; it is filled again from a snapshot"
@@ -199,35 +257,44 @@ class Follower:
             self._passing.feed = None
             feed.close()
 
-    async def _obey(self, steps: Steps, feed: Feed) -> None:
-        """Carry out the requests to switch."""
+    async def _serve_switches(self, proof: Proof, steps: Steps, feed: Feed) -> None:
+        source = proof.source
         await feed.sync()
-        self._set_problem("")
+        proof.has_users, self._pause_s = True, _FIRST_RETRY_S
         log.info("following at revision %d", feed.revision)
-        if self._needs_check:
-            self._needs_check = False
-            try:
-                await compare(self._source, self._target, feed)
-            except FollowError as error:
-                log.error("after the fill, %s; a switch will be refused", error)
-        while True:
+        for look in count():
             state = (await self._status()).state
+            if self._is_source_stopped or look % _LOOKS_PER_FENCE_CHECK == 0:
+                await self._look_for_fences(source, state)
             if state.fence_id not in (0, state.switch_id):
-                await lift_fence(self._source, steps, state.fence_id)
+                await lift_fence(source, steps, state.fence_id, self._raised)
             elif state.switch_id:
-                await Switch(self._source, steps, feed, self._passing, self._max_pause_s).run(state)
+                await Switch(source, steps, feed, self._passing, self._max_pause_s, self._raised).run(state)
             else:
                 await asyncio.sleep(_LOOK_S)
 
+    async def _look_for_fences(self, source: Client, state: FollowState) -> None:
+        self._passing.spares_probes = not await needs_alarm(source)
+        obstacle = await Fence(source, state.fence_id, self._raised).obstacle()
+        self._is_source_stopped = bool(obstacle)
+        self._set_problem(obstacle)
+
     async def _report(self) -> None:
         while True:
-            revision = 0
-            with suppress(KvClientError, TimeoutError):
-                async with asyncio.timeout(_REPORT_TIMEOUT_S):
-                    header = await current(self._source)
-                revision = header.revision if header.cluster_id == self._passing.source_id else 0
-            self._relays.report(revision)
+            self._relays.report(await self._source_revision())
             await asyncio.sleep(_LOOK_S)
+
+    async def _source_revision(self) -> int:
+        """Return 0 unless the answer is fresh and says something about the copy."""
+        proof, loop = self._proof, asyncio.get_running_loop()
+        if proof is not None and (proof.is_proven or proof.is_filling) and not self._is_source_stopped:
+            deadline_s = loop.time() + _REPORT_TIMEOUT_S
+            with suppress(KvClientError, ClientClosedError, TimeoutError):
+                async with asyncio.timeout_at(deadline_s):
+                    header = await current(proof.source)
+                if loop.time() < deadline_s:  # this process may have been frozen
+                    return header.revision
+        return 0
 
 
 def _is_refused_login(error: Exception) -> bool:
@@ -236,18 +303,3 @@ def _is_refused_login(error: Exception) -> bool:
         and error.code is StatusCode.INVALID_ARGUMENT
         and error.text == "etcdserver: user name is empty"
     )
-
-
-async def _until_one_fails(*works: Coroutine[Any, Any, None]) -> None:
-    """Run coroutines that end only with an exception.  Raise the first, and cancel the others."""
-    tasks = [asyncio.create_task(work) for work in works]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    first = next(task for task in tasks if task in done)
-    if first.cancelled():  # grpc raises this if a stream has ended in the middle of a read
-        raise BackupError("a stream has ended")
-    first.result()

@@ -2,14 +2,15 @@
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import contextmanager
 from typing import Final
 
 from grpc import aio
 from kvclient import methods
 from kvclient.client import Client
 from kvclient.connection import error_from_rpc
-from kvclient.errors import ConnectionFailedError, KvClientError, was_refused
+from kvclient.errors import ClientClosedError, ConnectionFailedError, KvClientError, was_refused
+from kvclient.pinned import ConnectionLostError
 from kvnode.pb.follow_pb2 import RelayAnswer, RelayCall
 from kvnode.pb.rpc_pb2 import CompactionRequest, CompactionResponse, RangeResponse, ResponseHeader
 from kvnode.status import StatusCode
@@ -17,13 +18,13 @@ from kvnode.status import StatusCode
 from kvtools.changes.errors import BackupError
 from kvtools.changes.reader import current
 from kvtools.migrate.feed import Feed
+from kvtools.migrate.fence import FENCED
 
 __all__ = ["FENCED", "Passing"]
 
-#: How a server with a CORRUPT alarm refuses a write.
-FENCED: Final = "etcdserver: corrupt cluster"
 #: As long as a member waits.
 _TIMEOUT_S: Final = 7.0
+_TIMED_OUT: Final = "etcdserver: request timed out at the source of this cluster"
 
 _PATHS: Final = {
     RelayCall.PUT: methods.PUT.path,
@@ -48,11 +49,15 @@ class Passing:
     """Calls pass only while there is a `feed`, because their revisions must come back through it."""
 
     def __init__(self, source: Client) -> None:
-        self._source = source
+        #: While there is a feed, this is pinned to the connection on which the history was proven.
+        self.source = source
         self.source_id = 0
         self.feed: Feed | None = None
         #: Why the cluster doesn't follow at the moment.
         self.problem = "the follower is starting"
+        self.spares_probes = False
+        #: Whether a switch of this cluster may have stopped the source.
+        self.is_fencing = False
         self._is_paused = False
         self._running = 0
         self._is_idle = asyncio.Event()
@@ -80,32 +85,37 @@ class Passing:
         if feed is None or (self._is_paused and is_write):
             return RelayAnswer(id=call.id, may_repeat=True, text=self.problem or "the switch is under way")
         self._running += is_write
+        was_fencing = self.is_fencing
         try:
-            return RelayAnswer(id=call.id, response=await self._call(call, feed))
-        except BackupError as error:
+            return RelayAnswer(id=call.id, response=await self._call(self.source, call, feed))
+        except ClientClosedError:
+            text = f"{_TIMED_OUT}: the connection was lost"
+            return RelayAnswer(id=call.id, may_repeat=not is_write, code=StatusCode.UNAVAILABLE, text=text)
+        except (BackupError, ConnectionLostError) as error:
             return RelayAnswer(id=call.id, may_repeat=True, text=str(error))
         except KvClientError as error:
             is_lost = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
             was_not_made = isinstance(error, ConnectionFailedError) or was_refused(error.text)
-            if was_not_made or error.text == FENCED or (is_lost and not is_write):
+            is_fenced = error.text == FENCED or (was_fencing and error.code is StatusCode.FAILED_PRECONDITION)
+            if was_not_made or is_fenced or (is_lost and not is_write):
                 return RelayAnswer(id=call.id, may_repeat=True, text=f"the source has failed: {error}")
             if is_lost and not error.text.startswith("etcdserver: "):
-                text = f"etcdserver: request timed out at the source of this cluster: {error.text}"
+                text = f"{_TIMED_OUT}: {error.text}"
                 return RelayAnswer(id=call.id, code=StatusCode.UNAVAILABLE, text=text)
             return RelayAnswer(id=call.id, code=error.code, text=error.text)
         finally:
             self._running -= is_write
             self._is_idle.set()
 
-    async def _call(self, call: RelayCall, feed: Feed) -> bytes:
+    async def _call(self, source: Client, call: RelayCall, feed: Feed) -> bytes:
         reached = feed.read_revision
         if call.method == RelayCall.COMPACT:
             # Otherwise it could take away revisions that the cluster still needs.
-            await feed.reach((await current(self._source)).revision)
+            await feed.reach((await current(source)).revision)
         if call.method == RelayCall.REVISION:
-            response = RangeResponse(header=await current(self._source)).SerializeToString()
+            response = RangeResponse(header=await current(source)).SerializeToString()
         else:
-            response = await self._send(_PATHS[call.method], call.request)
+            response = await self._send(source, _PATHS[call.method], call.request)
         if call.method == RelayCall.COMPACT:
             feed.compacted(CompactionRequest.FromString(call.request).revision)
         elif call.method in _LINEARIZABLE:
@@ -117,17 +127,15 @@ class Passing:
         if header.cluster_id != self.source_id or header.revision < reached:
             raise KvClientError("the source was replaced or restored", code=StatusCode.UNAVAILABLE)
 
-    async def _send(self, path: str, request: bytes) -> bytes:
+    async def _send(self, source: Client, path: str, request: bytes) -> bytes:
         """Call without a token: if the source has just turned authentication on, it must refuse the call."""
-        connections = self._source._connections
-        async with AsyncExitStack() as stack:
-            channel, endpoint = await connections.channel(stack)
+        async with source.open_channel() as (channel, endpoint):
             call: aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(path)
             try:
                 response = await call(request, timeout=_TIMEOUT_S)
             except aio.AioRpcError as failure:
                 error = error_from_rpc(failure, endpoint, is_write=True)
                 if error.is_maybe_applied or was_refused(error.text):
-                    connections.avoid(endpoint)
+                    source.avoid_endpoint(endpoint)
                 raise error from None
         return response

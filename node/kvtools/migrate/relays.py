@@ -103,10 +103,11 @@ class Relays:
             source_revision=source_revision,
             problem=self._passing.problem,
             is_leaving=self._is_leaving,
+            spares_probes=self._passing.spares_probes,
         )
 
     async def _keep(self, url: str) -> None:
-        tokens, token, last = self._target._connections.tokens, "", ""
+        tokens, token, last = self._target.tokens, "", ""
         while not self._is_leaving:
             try:
                 token = await tokens.current()
@@ -122,7 +123,7 @@ class Relays:
 
     async def _serve(self, url: str, token: str) -> None:
         async with AsyncExitStack() as stack:
-            channel, _ = await self._target._connections.channel(stack, url)
+            channel, _ = await stack.enter_async_context(self._target.open_channel(url))
             open_call = channel.stream_stream(_PATH, RelayRequest.SerializeToString, RelayResponse.FromString)
             call: _Call = open_call(  # type: ignore[assignment]
                 metadata=aio.Metadata(*token_metadata(token))

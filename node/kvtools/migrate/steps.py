@@ -17,7 +17,7 @@ class Steps:
     """After any error the attempt is over, because the step may or may not have been applied."""
 
     def __init__(self, target: Client, attempt: int) -> None:
-        self.target, self._attempt = target, attempt
+        self.target, self.attempt = target, attempt
 
     async def send(self, request: FollowRequest) -> FollowResponse:
         """Apply a request of any size.  Only one large request may be under way.
@@ -35,7 +35,7 @@ class Steps:
         return response
 
     async def _send(self, request: FollowRequest) -> FollowResponse:
-        request.attempt = self._attempt
+        request.attempt = self.attempt
         response = await step(self.target, request)
         if response.state.phase == FollowState.SWITCHED:
             raise SwitchedError(response.state)

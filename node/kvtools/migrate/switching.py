@@ -1,13 +1,11 @@
 """Stops the source's writes, drains the stream, compares both sides, and promotes the cluster.
 
-The fence is a CORRUPT alarm: unlike NOSPACE, it also stops deletions and the expiry of leases.  The cluster
-records a fence before it is raised, and a refusal before it is lifted.  So the two never take writes at the
-same time, and the next follower finishes or undoes the work of one that was killed.
+The cluster records a fence before it is put up, and a refusal before it is lifted.  So the two never take
+writes at the same time, and the next follower finishes or undoes the work of one that was killed.
 """
 
 import asyncio
 import logging
-import secrets
 from typing import Final
 
 from kvclient.client import Client
@@ -15,13 +13,12 @@ from kvclient.errors import CompactedError, FutureRevisionError, KvClientError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.keys import everything
-from kvclient.methods import ALARM, DELETE_RANGE
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
-from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest
 
 from kvtools.changes.reader import current
 from kvtools.migrate.feed import Feed
-from kvtools.migrate.forwarding import FENCED, Passing
+from kvtools.migrate.fence import Fence
+from kvtools.migrate.forwarding import Passing
 from kvtools.migrate.steps import Steps
 
 __all__ = ["Switch", "compare", "lift_fence"]
@@ -30,20 +27,24 @@ __all__ = ["Switch", "compare", "lift_fence"]
 QUICK_HASH_S: Final = 0.3
 _HASH_TIMEOUT_S: Final = 600.0
 _TRIES: Final = 3
-#: A kvcluster keeps no ID with a client's alarm.
-_NO_ID: Final = 0
 
 log = logging.getLogger(__name__)
 
 
 class Switch:
-    """One switch that was asked for."""
+    """One switch that was asked for.  ``raised`` is that of `Fence`."""
 
     def __init__(
-        self, source: Client, steps: Steps, feed: Feed, passing: Passing, max_pause_s: float
+        self,
+        source: Client,
+        steps: Steps,
+        feed: Feed,
+        passing: Passing,
+        max_pause_s: float,
+        raised: set[int] | None = None,
     ) -> None:
         self._source, self._steps, self._feed, self._passing = source, steps, feed, passing
-        self._max_pause_s = max_pause_s
+        self._max_pause_s, self._raised = max_pause_s, set() if raised is None else raised
 
     async def run(self, state: FollowState) -> None:
         """Return if the switch was refused; `lift_fence` comes next.  Otherwise raise `SwitchedError`."""
@@ -61,13 +62,15 @@ class Switch:
 
     async def _switch(self, state: FollowState) -> None:
         loop, source, feed, steps = asyncio.get_running_loop(), self._source, self._feed, self._steps
-        await _check_in_charge(source, state)
+        fence = Fence(source, state.switch_id, self._raised)
+        await fence.check_in_charge()
         await feed.sync(is_whole=True)
         compares_again = False
         if not state.skips_hash:
             took_s = await compare(source, steps.target, feed)
             compares_again = took_s is None or took_s < QUICK_HASH_S
-            await _check_in_charge(source, state)  # comparing can take minutes
+            await fence.check_in_charge()  # comparing can take minutes
+        self._passing.is_fencing = True
         await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=state.switch_id))
         await feed.sync()
         with self._passing.paused():
@@ -75,10 +78,9 @@ class Switch:
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 await self._passing.drain()
             # Never cancelled: the alarm could otherwise arrive after the refusal has looked for it, and stay.
-            alarm = AlarmRequest(
-                action=AlarmRequest.ACTIVATE, memberID=state.switch_id, alarm=AlarmType.CORRUPT
-            )
-            await source.call(ALARM, alarm)
+            await fence.put_up(",".join(steps.target.endpoints))
+            if state.switch_id in self._raised and (await control.status(steps.target)).has_level_2:
+                await steps.send(FollowRequest(step=FollowRequest.NOTE, switch_id=state.switch_id))
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 revision = (await current(source)).revision
                 # In this order, because a poll keeps the leases that revisions after its start have used.
@@ -86,8 +88,7 @@ class Switch:
                 await feed.sync()
                 if compares_again and await compare(source, steps.target, feed) is None:
                     raise FollowError("the hashes can't be compared, because the compaction marks differ")
-                await _check_fence(source, revision)
-                await _check_alarms(source, own_ids=(state.switch_id, _NO_ID))
+                await fence.confirm(revision)
             pause_ms = round((loop.time() - paused_s) * 1000)
             await steps.send(
                 FollowRequest(
@@ -148,45 +149,9 @@ async def _is_empty(client: Client, revision: int) -> bool:
     ).count
 
 
-async def _check_in_charge(source: Client, state: FollowState) -> None:
-    """Refuse if another cluster takes the writes.  Stopping the source wouldn't stop that one."""
-    await _check_alarms(source, own_ids=(state.fence_id, _NO_ID) if state.fence_id else ())
-    try:
-        theirs = (await control.status(source)).state
-    except FollowError:
-        return  # it can't follow
-    if theirs.phase in (FollowState.FILLING, FollowState.FOLLOWING):
-        raise FollowError(f"the source itself follows {theirs.source}; let the source take over first")
-
-
-async def _check_alarms(source: Client, own_ids: tuple[int, ...]) -> None:
-    if any(alarm.memberID not in own_ids for alarm in await _fences(source)):
-        raise FollowError(
-            "the source has a CORRUPT alarm, perhaps because another cluster has taken over from it;"
-            " find out why before you switch"
-        )
-
-
-async def _check_fence(source: Client, revision: int) -> None:
-    """Try a write that would change nothing."""
-    try:
-        await source.call(DELETE_RANGE, DeleteRangeRequest(key=b"kvcluster/" + secrets.token_hex().encode()))
-    except KvClientError as error:
-        if error.text != FENCED:
-            raise
-        if (await current(source)).revision == revision:
-            return
-    raise FollowError("the source still takes writes, although it was given a CORRUPT alarm")
-
-
-async def _fences(source: Client) -> list[AlarmMember]:
-    return [alarm for alarm in (await source.maintenance.alarms()).alarms if alarm.alarm == AlarmType.CORRUPT]
-
-
-async def lift_fence(source: Client, steps: Steps, fence_id: int) -> None:
+async def lift_fence(source: Client, steps: Steps, fence_id: int, raised: set[int] | None = None) -> None:
     """Let the source take writes again, after the switch `fence_id` was refused."""
-    for alarm in await _fences(source):
-        if alarm.memberID in (fence_id, _NO_ID):
-            await source.maintenance.disarm(alarm)
+    fence = Fence(source, fence_id, raised)
+    await fence.lift()
     await steps.send(FollowRequest(step=FollowRequest.FENCE))
-    log.warning("the source takes writes again")
+    log.warning("%s", await fence.obstacle() or "the source takes writes again")

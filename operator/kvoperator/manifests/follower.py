@@ -138,6 +138,8 @@ class Follower:
             env += secret_env(secret, {"KVCTL_FROM_USER": "username", "KVCTL_FROM_PASSWORD": "password"})
         elif self.spec.auth_secret is not None:
             env += secret_env(self.spec.auth_secret, {"KVCTL_USER": "username", "KVCTL_PASSWORD": "password"})
+        if self.follow.replace_copy_at is not None:  # an older image would refuse the option
+            env.append({"name": "KVCTL_REPLACE_COPY_AT", "value": str(self.follow.replace_copy_at)})
         return env
 
     def _resources(self) -> Manifest:

@@ -4,11 +4,11 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 from kvoperator.model.names import GROUP
 from kvoperator.model.reading import Reader, SpecError
-from kvoperator.model.status import PreviousStatus
+from kvoperator.model.status import PreviousStatus, from_timestamp
 
 __all__ = [
     "FOLLOWER_CONTAINER",
@@ -23,6 +23,7 @@ __all__ = [
     "awaits_fill",
     "follower_name",
     "is_following",
+    "lag_at",
     "read_follow",
 ]
 
@@ -58,11 +59,13 @@ class FollowReason(StrEnum):
     INTERRUPTED = "FollowInterrupted"
     LAGGING = "FollowLagging"
     NOT_EMPTY = "NotEmpty"
+    OTHER_HISTORY = "OtherHistory"
     PENDING = "Pending"
     PROMOTED = "Promoted"
     PROMOTE_TOO_EARLY = "PromoteTooEarly"
     REMOVED = "FollowRemoved"
     SWITCHING = "Switching"
+    SWITCH_INTERRUPTED = "SwitchInterrupted"
     SWITCH_REFUSED = "SwitchRefused"
     UNSUPPORTED = "FollowUnsupported"
 
@@ -85,6 +88,12 @@ class FollowReport:
     revision: int = 1
     source_revision: int = 0
     lag_s: float = 0.0
+    is_lag_known: bool = True
+    synced_ms: int = 0
+    spares_probes: bool = False
+    has_verdict: bool = False
+    staged_steps: int = 0
+    fence_id: int = 0
     is_auth_enabled: bool = False
     has_follower: bool = False
     problem: str = ""
@@ -95,6 +104,11 @@ class FollowReport:
     switched_revision: int = 0
     was_forced: bool = False
     pause_ms: int = 0
+
+    @property
+    def has_whole_copy(self) -> bool:
+        """Whether the data is complete, or the members can complete it without the source."""
+        return self.stage is Stage.FOLLOWING or self.staged_steps > 0
 
     @property
     def has_own_data(self) -> bool:
@@ -109,6 +123,7 @@ class FollowSpec:
     passes_on: bool = True
     max_pause_s: int | None = None
     skips_hash: bool = False
+    replace_copy_at: int | None = None
     promote: Promotion | None = None
     resources: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -133,6 +148,12 @@ def awaits_fill(follow: FollowSpec | None, status: PreviousStatus) -> bool:
     return is_following(follow, status) and "lagSeconds" not in status.sections.get("follow", {})
 
 
+def lag_at(shown: Mapping[str, Any], now_s: float) -> int:
+    """The lag according to `status.follow`, which goes on growing between the updates."""
+    since_s = from_timestamp(shown.get("syncTime")) or now_s
+    return max(int(shown.get("lagSeconds", 0)), round(now_s - since_s))
+
+
 def read_follow(
     spec: Reader,
     labels: Mapping[str, str],
@@ -148,6 +169,7 @@ def read_follow(
         passes_on=reader.boolean("passOn", True),
         max_pause_s=reader.optional_integer("maxPauseSeconds"),
         skips_hash=reader.boolean("skipHashCheck", False),
+        replace_copy_at=reader.optional_integer("replaceCopyAt"),
         promote=Promotion(reader.choice("promote", Promotion, "")) if reader.has("promote") else None,
         resources=resources,
         labels=labels,
@@ -155,6 +177,8 @@ def read_follow(
     )
     if found.max_pause_s is not None and not 1 <= found.max_pause_s <= 600:
         raise SpecError(reader.path("maxPauseSeconds"), found.max_pause_s, "between 1 and 600")
+    if found.replace_copy_at is not None and found.replace_copy_at < 1:
+        raise SpecError(reader.path("replaceCopyAt"), found.replace_copy_at, "status.follow.revision")
     if found.tls_secret is not None and found.endpoints[0].startswith("http:"):
         raise SpecError(reader.path("endpoints"), found.endpoints[0], "an https URL, since follow.tls is set")
     if found.auth_secret is not None and not (auth.boolean("managed", False) or auth.has("secretName")):

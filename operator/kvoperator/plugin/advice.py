@@ -52,6 +52,8 @@ _ADVICE: Final = {
     ),
     "FollowInterrupted": "If the source is gone for good: kubectl kv promote {name} --force -n {namespace}",
     "RestoreFailed": "Correct spec.bootstrap, or the Secret that it names.",
+    "OtherHistory": "To take over with this copy: kubectl kv promote {name} --force -n {namespace}",
+    "SwitchInterrupted": "For details: kubectl logs {name}-follower-0 -n {namespace}",
     "FollowerFailed": "For details: kubectl logs {name}-follower-0 -n {namespace}",
     **dict.fromkeys(
         ("CertificateExpiring", "CertificateExpired", "CertificateInvalid", "KeyMismatch"), _RENEW

@@ -1,16 +1,17 @@
 """hibernate, wake, restart, retry-upgrade and promote: the requests about a whole cluster."""
 
+import time
 from datetime import UTC, datetime
 
 import click
 from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
-from kvoperator.model.follow import FOLLOW_CONDITION, FollowReason, Phase, Promotion
+from kvoperator.model.follow import FOLLOW_CONDITION, FollowReason, Phase, Promotion, lag_at
 from kvoperator.model.upgrade import ANNOTATION_RETRY, UpgradePhase
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
-from kvoperator.plugin.kubectl import at
+from kvoperator.plugin.kubectl import Json, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.session import plugin_session
 from kvoperator.plugin.waiting import YES, Patience, confirm, require_operator, waits
@@ -119,7 +120,7 @@ def promote(name: str | None, force: bool, yes: bool, patience: Patience) -> Non
     cluster = plugin_session().choose(name)
     follow = cluster.status("follow") or {}
     if follow.get("phase") == Phase.PROMOTED:
-        click.echo(f"{cluster} is already promoted.")
+        click.echo(f"{cluster} is already promoted. {_age_of(follow)}")
         return
     if not cluster.spec.get("follow"):
         raise CommandFailedError(f"{cluster} is not a standby: it has no spec.follow")
@@ -139,6 +140,16 @@ def promote(name: str | None, force: bool, yes: bool, patience: Patience) -> Non
     hint = "" if force else "\nIf the source is gone, add --force."
     if done := patience.for_cluster(cluster, is_done, hint):
         click.echo(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
+        if force:
+            click.echo(_age_of(done.status("follow")))
+
+
+def _age_of(follow: Json) -> str:
+    if "syncTime" in follow:
+        return f"It has all that the source had at {follow['syncTime']}, {lag_at(follow, time.time())} s ago."
+    if "lagSeconds" in follow:
+        return f"It was {follow['lagSeconds']} s behind the source at {follow.get('checkTime')}."
+    return "It is unknown when it last had all of the source's data."
 
 
 def _refusal(cluster: Cluster) -> str:
@@ -156,9 +167,9 @@ def _consequence(cluster: Cluster, *, force: bool) -> str:
     if force:
         return (
             f"this stops following {source} for good. Writes after revision {follow['revision']} are lost; "
-            f"the source was last seen at revision {follow.get('sourceRevision', 'unknown')}. "
-            "Make sure that the source accepts no more writes."
+            f"the source was last seen at revision {follow.get('sourceRevision', 'unknown')}, and may have "
+            f"gone on since. {_age_of(follow)} Make sure that the source accepts no more writes."
         )
     if follow.get("phase") == Phase.STOPPED:
         raise CommandFailedError(f"the standby has stopped: {state}. To promote it as it is, add --force")
-    return f"this takes over from {source} for good. The source then refuses all writes."
+    return f"this takes over from {source} for good. The source then refuses all writes. Status: {state}."

@@ -7,6 +7,7 @@ from typing import Final
 
 from kvclient.output.go_text import size
 
+from kvoperator.model.follow import Phase, lag_at
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin.kubectl import Json
 
@@ -72,9 +73,10 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
         parts = [str(follow.get("phase"))]
         if follow.get("revision") is not None:
             source = follow.get("sourceRevision")
-            parts.append(f"revision {follow['revision']}" + (f" of {source}" if source else ""))
+            of = " of at least" if "syncTime" in follow and follow.get("phase") != Phase.PROMOTED else " of"
+            parts.append(f"revision {follow['revision']}" + (f"{of} {source}" if source else ""))
         if follow.get("lagSeconds") is not None:
-            parts.append(f"lag {follow['lagSeconds']:g} s")
+            parts.append(f"lag {lag_at(follow, now_s)} s")
         yield "Standby", ", ".join(parts) + (f": {follow['message']}" if follow.get("message") else "")
     if readers := facts.get("readers"):
         yield "Readers", f"{readers.get('summary')} serve"

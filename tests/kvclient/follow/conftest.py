@@ -11,27 +11,28 @@ import pytest_asyncio
 from kvclient.aio import Client
 from kvtest.processes import ClusterProcesses, MemberFiles
 from kvtest.programs import program
+from kvtest.released.checkouts import RELEASES, released_kvnode
 
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[..., ClusterProcesses]]:
-    """A function that starts a cluster of kvnode, or of the program with this name."""
+    """A function that starts a cluster of kvnode, or of the release or program with this name."""
     numbers = count()
     with ExitStack() as stack:
 
         def started(
             kind: str = "kvnode", size: int = 1, tls: MemberFiles | None = None, **flags: str
         ) -> ClusterProcesses:
-            path = None if kind == "kvnode" else program(kind)
-            if kind != "kvnode" and path is None:
-                pytest.skip(f"no {kind}: `tests/kube/kube build` makes one")
+            command = released_kvnode(kind, tmp_path) if kind in RELEASES else None
+            if kind.startswith("etcd"):
+                command = [program(kind) or pytest.skip(f"no {kind}: `tests/kube/kube build` makes one")]
             directory = tmp_path / f"{kind}-{next(numbers)}"
             directory.mkdir()
             # A member's requests time out after 5 s and two election timeouts, which a busy machine needs.
             given = {"election-timeout": "10000"} if kind == "kvnode" and size == 1 else {}
             given |= {flag.replace("_", "-"): value for flag, value in flags.items()}
             members = ClusterProcesses(
-                directory, size, flags=given, tls=tls, command=path and [path], token=directory.name
+                directory, size, flags=given, tls=tls, command=command, token=directory.name
             )
             return stack.enter_context(members)
 

@@ -23,18 +23,19 @@ from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
 from kvtest.following import caught_up, contents, eventually, following, last_steps
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
+from kvtools.migrate.fence import Fence
 from kvtools.migrate.follower import Follower
 
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
 
 pytestmark = pytest.mark.slow
-SOURCES = ["etcd", *(pytest.param(kind, marks=pytest.mark.nightly) for kind in ("kvnode", "etcd37"))]
+SOURCES = ["etcd", "kvnode", pytest.param("etcd37", marks=pytest.mark.nightly)]
 
 
 @pytest.mark.parametrize("kind", SOURCES)
 async def test_a_new_follower_catches_up_even_if_the_source_has_compacted(
-    start: Start, connect: Connect, kind: str, caplog: pytest.LogCaptureFixture
+    start: Start, connect: Connect, kind: str
 ) -> None:
     old, new = start(kind, max_txn_ops="500"), start()
     source, target = connect(old), connect(new)
@@ -48,13 +49,14 @@ async def test_a_new_follower_catches_up_even_if_the_source_has_compacted(
     async with following(connect(old), connect(new)):
         assert await contents(target) == await contents(source)
 
+    # Only a kvcluster can prove its history after a compaction.
+    given_up = 0 if kind == "kvnode" else (await control.status(target)).header.revision
     async with target.watch(everything()) as watcher:
         await source.lease.revoke(lease)
         await source.put("changed", "2", lease_id=(await source.lease.grant(700)).ID)
         await source.compact((await source.put("new", "1")).header.revision, is_physical=True)
         await source.put("after", "1")
-        async with following(connect(old), connect(new)):
-            assert "it is filled again from a snapshot" in caplog.text
+        async with following(connect(old), connect(new), replaces_at=given_up):
             assert await contents(target) == await contents(source)
             with pytest.raises(CompactedError):
                 await anext(watcher)
@@ -90,7 +92,7 @@ async def test_the_follower_gives_up_if_the_source_was_restored(
     for _ in range(later_writes):
         await source.put("key", "other")
 
-    with pytest.raises(FollowError, match="the source was restored"):
+    with pytest.raises(FollowError, match="recreated or restored"):
         await Follower(source, connect(new)).run()
     assert "the follower has given up" in (await control.status(target)).problem
     await source.put("the source", "goes on")
@@ -113,7 +115,11 @@ async def test_a_refused_switch_leaves_the_source_in_charge(start: Start, connec
     wrong = KeyValue(key=b"other", value=b"wrong", create_revision=revision, mod_revision=revision, version=1)
     change = Change(Kind.EVENTS, revision, 0, encode_events([Event(kv=wrong)]))
     await steps.send(FollowRequest(step=FollowRequest.CHANGES, data=change.encode()))
-    await source.compact(revision)  # or the next follower would notice it at once
+    # The next follower finds the same keys, and only the hashes show the difference.
+    revision = (await source.delete("other")).header.revision
+    deletion = Event(type=Event.DELETE, kv=KeyValue(key=b"other", mod_revision=revision))
+    change = Change(Kind.EVENTS, revision, 0, encode_events([deletion]))
+    await steps.send(FollowRequest(step=FollowRequest.CHANGES, data=change.encode()))
     async with following(connect(old), connect(new)):
         with pytest.raises(FollowError, match="the hashes differ"):
             await control.switch(target)
@@ -185,8 +191,7 @@ async def test_the_next_follower_undoes_or_finishes_a_switch(
         await source.put("not copied yet", "1")
         switch_id = await control.ask_switch(target)
         await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=switch_id))
-        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=switch_id, alarm=AlarmType.CORRUPT)
-        await source.call(ALARM, alarm)
+        await Fence(source, switch_id).put_up("the new cluster")
         return switch_id
 
     refusal = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=await stop_in_a_switch())
@@ -195,7 +200,7 @@ async def test_the_next_follower_undoes_or_finishes_a_switch(
     state = await Follower(connect(old), connect(new), max_pause_s=90.0).run()
     assert state.switched_revision == 3
     assert (await target.get("not copied yet")).version == 2
-    with pytest.raises(KvClientError, match="corrupt cluster"):
+    with pytest.raises(KvClientError, match="was switched to" if kind == "kvnode" else "corrupt cluster"):
         await source.put("late", "1")
 
 

@@ -97,7 +97,7 @@ async def test_clients_move_over_and_notice_no_switch(start: Start, connect: Con
         assert await follower == state
 
     assert (await source.range("any")).header.revision == state.switched_revision
-    with pytest.raises(KvClientError, match="corrupt cluster"):
+    with pytest.raises(KvClientError, match="was switched to" if kind == "kvnode" else "corrupt cluster"):
         await source.put("late", "1")
     assert (await contents(target))["leases"] == (await contents(source))["leases"]
     assert await control.switch(target) == state
@@ -230,7 +230,7 @@ async def test_a_revision_that_deletes_many_keys_shows_whole(
 
 
 async def test_only_a_new_cluster_follows_and_it_can_wait_for_that(start: Start, connect: Connect) -> None:
-    old, new = start(), start(wait_for_fill="true")
+    old, new = start(max_feature_level="1"), start(wait_for_fill="true")
     source, target = connect(old), connect(new)
     for call in (target.put("key", "1"), target.lease.grant(60), target.lease.list(timeout_s=1)):
         with pytest.raises(KvClientError, match="not filled from its source yet"):

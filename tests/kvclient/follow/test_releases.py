@@ -43,7 +43,7 @@ async def test_a_cluster_that_is_restored_from_a_standby_takes_writes(
         client = connect(restored)
         assert (await control.status(client)).state.phase == FollowState.NONE
         assert (await client.put("key", "2", prev_kv=True)).prev_kv.value == b"1"
-        assert "kvnode_cluster_feature_level 0" in member.http_get("/metrics")[1]
+        assert "kvnode_cluster_feature_level 2" in member.http_get("/metrics")[1]
 
 
 @pytest.mark.nightly

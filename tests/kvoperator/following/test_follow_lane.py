@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 from kvoperator.clients.kube import CLUSTERS, EVENTS, PODS, SERVICES, STATEFUL_SETS, Manifest
-from kvoperator.model.follow import FollowReport, Stage
-from kvoperator.model.status import to_timestamp
+from kvoperator.model.follow import FollowReport, Stage, lag_at
+from kvoperator.model.status import from_timestamp, to_timestamp
 from kvtest.operator.accounts import add_user, read_secret, set_secret, unmet_promise, user_condition
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.follower import FOLLOW, FOLLOWER, SOURCE_LOGIN
@@ -90,7 +90,7 @@ async def test_a_whole_move_restarts_nothing_and_warns_of_nothing() -> None:
     assert [one["message"] for one in world.kube.all(EVENTS, NAMESPACE) if one["type"] == "Warning"] == []
 
 
-@pytest.mark.parametrize(("writes", "is_up", "most"), [(0, True, 0), (1, True, 20), (0, False, 5)])
+@pytest.mark.parametrize(("writes", "is_up", "most"), [(0, True, 0), (1, True, 20), (0, False, 6)])
 async def test_five_minutes_cause_few_writes(writes: int, is_up: bool, most: int) -> None:
     world = await following()
     world.follower.is_source_up = is_up
@@ -153,6 +153,53 @@ async def test_a_new_cluster_from_an_old_manifest_leaves_the_source_alone(promot
     assert (shown(world), workload(world)) == (("PromoteTooEarly", "Stopped"), None)
     world.follower.change(world, promote=None)
     await world.settle()
+
+
+async def test_the_lag_grows_across_restarts_and_a_forced_promotion_tells_the_age() -> None:
+    world = await following()
+    follower, lost_s = world.follower, world.now_s
+    follower.is_source_up = False
+    await run(world, 10, 5)
+    assert lag_at(world.status()["follow"], world.now_s) == pytest.approx(50, abs=5)
+    follower.state, follower.caught_up_s = replace(follower.state, is_lag_known=False), world.now_s
+    await run(world, 1, 100)
+    assert world.status()["follow"]["lagSeconds"] == pytest.approx(150, abs=5)
+    follower.change(world, promote="Force")
+    await run(world)
+    time = world.status()["follow"]["syncTime"]
+    assert from_timestamp(time) == pytest.approx(lost_s, abs=5)
+    assert f"by force at revision 100, with the source's data of {time}" in message(world)
+
+
+async def test_an_interrupted_switch_says_that_nobody_takes_writes() -> None:
+    world = await following()
+    assert "turn off its liveness probe" in message(world)
+    world.follower.state = replace(world.follower.state, switch_id=7, fence_id=7)
+    world.follower.show(world, {"state": {"terminated": {"exitCode": 137}}})
+    await run(world, 1)
+    assert shown(world) == ("SwitchInterrupted", "Stopped")
+    assert "nobody takes writes" in message(world)
+
+
+async def test_a_verdict_is_shown_and_a_persons_word_reaches_the_follower() -> None:
+    world = await following()
+    world.follower.state = replace(world.follower.state, has_verdict=True)
+    world.follower.show(world, {"state": {"terminated": {"exitCode": 1}}})
+    await run(world, 1)
+    assert shown(world) == ("OtherHistory", "Stopped")
+    world.follower.change(world, replaceCopyAt=100)
+    await run(world)
+    assert {"name": "KVCTL_REPLACE_COPY_AT", "value": "100"} in container(world)["env"]
+
+
+async def test_the_volumes_of_a_finished_move_are_not_taken_for_a_new_one() -> None:
+    world = new_world()
+    world.follower.state = FollowReport(stage=Stage.SWITCHED, revision=9, switched_revision=9)
+    await run(world, 20)
+    world.follower.change(world, promote="Switch")
+    await run(world)
+    assert (shown(world), workload(world)) == (("NotEmpty", "Stopped"), None)
+    assert "earlier move" in message(world)
 
 
 async def test_a_promoted_cluster_without_its_status_stays_promoted() -> None:

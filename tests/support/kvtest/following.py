@@ -14,10 +14,11 @@ from kvclient.errors import KvClientError
 from kvclient.follow import control
 from kvclient.keys import everything
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvtest.processes import ClusterProcesses
 from kvtools.migrate.follower import Follower
 from kvtools.migrate.steps import Steps
 
-__all__ = ["FollowerProcess", "caught_up", "contents", "eventually", "following", "last_steps"]
+__all__ = ["FollowerProcess", "caught_up", "contents", "eventually", "following", "kvctl", "last_steps"]
 
 TIMEOUT_S = 90.0
 
@@ -90,6 +91,13 @@ async def contents(client: Client) -> dict[str, Any]:
         "hash": (hashed.hash, hashed.compact_revision),
         "leases": {lease.ID: (lease.grantedTTL, sorted(lease.keys)) for lease in leases},
     }
+
+
+async def kvctl(cluster: ClusterProcesses, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run kvctl, while a follower in this process goes on."""
+    flags = [f"--endpoints={','.join(cluster.endpoints)}", "--dial-timeout=60s", "--command-timeout=60s"]
+    command = [sys.executable, "-m", "kvclient", *flags, *arguments]
+    return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=TIMEOUT_S)
 
 
 class FollowerProcess:

@@ -10,7 +10,8 @@ from kvnode.api.gate import Access, Gate
 from kvnode.api.port import Call, Method, RpcError, StreamCall, StreamMethod, UnaryMethod
 from kvnode.api.streams import Streams, parse
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.following import FollowRefusedError
+from kvnode.apply.following import FENCE_STEPS, FollowRefusedError
+from kvnode.apply.levels import LevelTooLowError
 from kvnode.pb.follow_pb2 import (
     FollowRequest,
     FollowResponse,
@@ -27,6 +28,7 @@ __all__ = ["FollowService"]
 
 #: A message to the follower takes no more calls once it has this size.
 MESSAGE_BYTES: Final = 256 << 10
+_VERDICT: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
 
 
 class FollowService:
@@ -55,34 +57,52 @@ class FollowService:
             state=applier.following.state,
             auth_revision=applier.auth.revision,
             is_auth_enabled=applier.auth.is_enabled,
+            has_level_2=applier.following.has_level_2,
         )
         if applier.following.is_on:
             relay = self._member.passing.relay
             response.has_follower, response.problem = relay.link is not None, relay.problem
             response.source_revision, response.lag_s = relay.source_revision, relay.lag_s
+            response.is_lag_known = bool(relay.synced_ms or response.state.synced_ms)
+            response.spares_probes = (link := relay.link) is not None and link.spares_probes
         elif applier.following.state.phase == FollowState.NONE:
             response.problem = self._member.passing.relay.reported_problem
         return response
 
     async def step(self, request: FollowRequest, call: Call) -> FollowResponse:
-        member, payload = self._member, request.SerializeToString()
-        if member.applier.following.state.phase == FollowState.NONE:
+        member = self._member
+        if request.step == FollowRequest.ATTACH or member.applier.following.state.phase == FollowState.NONE:
             await member.consensus.confirm_linearizable()
-        if member.applier.following.state.phase == FollowState.NONE:
+        following = member.applier.following
+        if request.step in FENCE_STEPS:
+            if not following.has_level_2:
+                raise LevelTooLowError
+        elif following.state.phase == FollowState.NONE:
             # A step that is refused anyway must not raise the feature level.
             if request.step != FollowRequest.ATTACH:
                 raise FollowRefusedError("this cluster follows no source")
-            member.applier.following.check_empty()
+            following.check_empty()
             await member.leveling.allow_in_empty_cluster(CommandKind.FOLLOW)
-        if request.data and member.applier.following.is_filling:
-            quota_bytes = member.state.quota_bytes
-            if quota_bytes is not None and member.applier.store.retained_bytes > quota_bytes:
-                text = f"the source's data doesn't fit into the quota of {quota_bytes} bytes"
-                raise RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text} (--quota-backend-bytes)")
-        caller = self._gate.caller(call)
+        elif request.step == FollowRequest.ATTACH:
+            # A follower of version 0.2.0 knows no verdict, and would erase it.
+            is_given_up = request.revision == member.applier.store.current_revision
+            if following.state.problem.startswith(_VERDICT) and not is_given_up:
+                raise FollowRefusedError(following.state.problem)
+        elif request.step in (FollowRequest.NOTE, FollowRequest.PROMOTE, FollowRequest.FORCE_SWITCH):
+            relay = member.passing.relay
+            request.synced_ms, request.source_revision = relay.synced_ms, relay.source_revision
+        elif request.data and (following.is_filling or following.state.staged_steps):
+            self._check_quota(following.state.staged_bytes)
+        caller, payload = self._gate.caller(call), request.SerializeToString()
         return cast(
             FollowResponse, await member.consensus.propose_and_wait(CommandKind.FOLLOW, payload, caller)
         )
+
+    def _check_quota(self, staged_bytes: int) -> None:
+        quota_bytes = self._member.state.quota_bytes
+        if quota_bytes is not None and self._member.applier.store.retained_bytes + staged_bytes > quota_bytes:
+            text = f"the source's data doesn't fit into the quota of {quota_bytes} bytes"
+            raise RpcError(StatusCode.RESOURCE_EXHAUSTED, f"{text} (--quota-backend-bytes)")
 
     async def relay(self, call: StreamCall) -> None:
         """Send calls, and take answers and reports, until the follower leaves or the member stops."""

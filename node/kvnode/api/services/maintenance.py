@@ -99,7 +99,9 @@ class MaintenanceService:
             await self._member.consensus.confirm_linearizable()
             return AlarmResponse(alarms=self._alarms(request.alarm))
         check_alarm(request)
-        if request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.CORRUPT:
+        stops_writes = request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.CORRUPT
+        if stops_writes:
+            self._check_not_fenced()
             # A member that the alarm names exits, and the operator replaces it.  Only members may name one,
             # because they compare their data.  An alarm from a client only makes the cluster refuse writes,
             # as in etcd.
@@ -107,7 +109,14 @@ class MaintenanceService:
         response = await self._member.consensus.propose_and_wait(
             CommandKind.ALARM, request.SerializeToString(), self._gate.caller(call)
         )
+        if stops_writes:
+            self._check_not_fenced()  # the fence may have entered the log first
         return cast(AlarmResponse, response)
+
+    def _check_not_fenced(self) -> None:
+        """A follower of version 0.2.0 sees only alarms.  With one of its own, it would take over too."""
+        if (following := self._member.applier.following).state.fenced_by:
+            raise following.refusal()
 
     async def status(self, request: StatusRequest, call: Call) -> StatusResponse:
         """Return this member's status, from local knowledge alone."""
@@ -139,6 +148,9 @@ class MaintenanceService:
         for alarm in self._alarms(AlarmType.NONE):
             # The message as Go prints it, including the space at the end, because tools split this text.
             response.errors.append(f"memberID:{alarm.memberID} alarm:{AlarmType.Name(alarm.alarm)} ")
+        if (state := member.applier.following.state).fenced_by:
+            # The first word is a code, which the operator reads.
+            response.errors.append(f"SWITCHED to {state.replaced_by}, so this cluster takes no writes")
         return response
 
     async def defragment(self, request: DefragmentRequest, call: Call) -> DefragmentResponse:

@@ -13,6 +13,11 @@ def follow_metrics(member: MemberPort) -> Iterator[Family]:
     relay = member.passing.relay if following.is_on else None
     yield gauge("kvnode_following", "1 while the cluster follows a source.", int(following.is_on))
     yield gauge(
+        "kvnode_fenced",
+        "1 while the cluster refuses writes, because it was switched to another one.",
+        int(bool(following.state.fenced_by)),
+    )
+    yield gauge(
         "kvnode_follow_filling",
         "1 while the cluster is being filled from its source, and refuses clients.",
         int(following.is_filling),

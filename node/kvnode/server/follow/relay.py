@@ -6,6 +6,7 @@ anyway: it answers a write only once that has come back in the stream of changes
 
 import asyncio
 import math
+import time
 from collections import deque
 from itertools import count
 from typing import Final
@@ -28,7 +29,7 @@ class Link:
         self.follower = 0
         self.heard_s = -math.inf
         self.problem = ""
-        self.is_leaving = False
+        self.is_leaving = self.spares_probes = False
         self.unsent: deque[RelayCall] = deque()
         self.has_unsent = asyncio.Event()
         #: By the call's ID.  The result is None if the stream has ended.
@@ -49,6 +50,7 @@ class Relay:
         #: The source's revisions that this member didn't have yet, and when they were reported.
         self._reports: deque[tuple[int, float]] = deque()
         self._caught_up_s = self._loop.time()
+        self._has_caught_up = False
         self._source_revision = 0
 
     def open(self) -> Link:
@@ -78,6 +80,7 @@ class Relay:
         if not message.follower:
             return
         link.follower, link.problem = message.follower, message.problem
+        link.spares_probes = message.spares_probes
         if message.source_revision and link.follower == self._state.applier.following.state.follower:
             self._source_revision = message.source_revision
             self._use_reports()
@@ -130,19 +133,29 @@ class Relay:
 
     @property
     def source_revision(self) -> int:
-        return max(self._source_revision, self._state.applier.store.current_revision)
+        applier = self._state.applier
+        heard = self._source_revision or applier.following.state.source_revision
+        return max(heard, applier.store.current_revision)
 
     @property
     def lag_s(self) -> float:
-        """This member has all that the source had this long ago.  It is at most the member's uptime."""
+        """This member has all that the source had this long ago.  If that is unknown, it is the uptime."""
         self._use_reports()
-        return self._loop.time() - self._caught_up_s
+        lag_s, noted_ms = self._loop.time() - self._caught_up_s, self._state.applier.following.state.synced_ms
+        return lag_s if self._has_caught_up or not noted_ms else max(lag_s, time.time() - noted_ms / 1000)
+
+    @property
+    def synced_ms(self) -> int:
+        """When this member was last up to date, in ms since 1970; 0 if not since its start."""
+        lag_s = self.lag_s
+        return round((time.time() - lag_s) * 1000) if self._has_caught_up else 0
 
     def _use_reports(self) -> None:
         applier = self._state.applier
         revision = 0 if applier.following.is_filling else applier.store.current_revision
         while self._reports and self._reports[0][0] <= revision:
             _, self._caught_up_s = self._reports.popleft()
+            self._has_caught_up = True
 
     def _heard(self) -> list[Link]:
         return [link for link in self._links if self._loop.time() - link.heard_s < SILENT_S]

@@ -35,6 +35,10 @@ _LOOK_AGAIN_S: Final[dict[str, float]] = {
     FollowReason.FOLLOWING: 5.0,
     FollowReason.INTERRUPTED: 5.0,
     FollowReason.LAGGING: 5.0,
+    FollowReason.SWITCH_INTERRUPTED: 2.0,
+    FollowReason.SWITCH_REFUSED: 5.0,
+    FollowReason.FOLLOWER_FAILED: 15.0,
+    FollowReason.OTHER_HISTORY: 15.0,
 }
 """No watch reports the progress, or the loss of the source."""
 

@@ -131,7 +131,7 @@ def _may_start(context: Context, follow: FollowSpec, found: Found) -> bool:
 
 def _of_switch(context: Context, follow: FollowSpec, report: FollowReport) -> Iterator[Change[Action]]:
     action: Action
-    if report.stage is not Stage.FOLLOWING:
+    if not report.has_whole_copy:
         return
     if follow.promote is Promotion.FORCE:
         action, description = ForceSwitch(), "promoting the cluster by force"
@@ -139,6 +139,7 @@ def _of_switch(context: Context, follow: FollowSpec, report: FollowReport) -> It
         action, description = WithdrawSwitch(report.switch_id), "withdrawing the request to switch"
     elif (
         follow.promote is None
+        or report.staged_steps
         or report.switch_id
         or is_refused(context, report)
         or report.problem

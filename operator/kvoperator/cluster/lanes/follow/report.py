@@ -25,6 +25,7 @@ from kvoperator.model.follow import (
     Promotion,
     Stage,
     follower_name,
+    lag_at,
 )
 from kvoperator.model.follow import FollowReason as Reason
 from kvoperator.model.messages import shortened
@@ -38,9 +39,19 @@ _CRASH_MEMORY_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts."""
 _NO_LAG_S: Final = 5.0
 """The follower reports twice a second, so even an idle cluster has a small lag that keeps changing."""
-_REFRESH_S: Final = {"revision": 15.0, "sourceRevision": 15.0, "message": 15.0, "lagSeconds": 60.0}
+_REFRESH_S: Final = {
+    "revision": 15.0,
+    "sourceRevision": 15.0,
+    "message": 15.0,
+    "syncTime": 15.0,
+    "lagSeconds": 60.0,
+}
 """How often these fields change at most. Each write of the status wakes everybody who watches KVClusters."""
 _USE_FORCE: Final = ". If the source is gone for good, set spec.follow.promote to Force"
+_PROBES: Final = (
+    ". A switch will fail the source's health probes, so first turn off its liveness probe, hooks that "
+    "remove members, and automatic restores"
+)
 
 
 class FollowCondition(StrEnum):
@@ -64,8 +75,19 @@ def show(context: Context, found: Found) -> Shown:
     old = next((one for one in context.observed.status.conditions if one.type == FOLLOW_CONDITION), None)
     if follow is None and report is not None and report.stage in (Stage.NONE, Stage.UNSUPPORTED):
         return Shown()
-    verdict = _without_report(context, old) if report is None else _judge(context, found, report)
-    status = {**before} if report is None else _figures(context, report)
+    status: dict[str, Any]
+    if report is None:
+        verdict, status = _without_report(context, old), {**before}
+        if verdict.phase is Phase.STOPPED and "lagSeconds" in before:
+            status |= _lag_since(_synced_before(context), context)
+    elif _is_earlier_move(context, found, report, old):
+        message = (
+            f"the volumes are from an earlier move, which ended at revision {report.switched_revision}. "
+            "Nothing is copied. To move again, use new volumes; otherwise remove spec.follow"
+        )
+        verdict, status = _Verdict(Phase.STOPPED, Reason.NOT_EMPTY, message), {}
+    else:
+        verdict, status = _judge(context, found, report), _figures(context, report)
     status |= {"phase": verdict.phase.value, "message": shortened(verdict.message, MAX_MESSAGE_LENGTH)}
     is_same_reason = old is None or old.reason == verdict.reason
     if is_same_reason and not _is_due(before, status, context.now_s):
@@ -79,9 +101,19 @@ def show(context: Context, found: Found) -> Shown:
     return Shown(status, condition(kind, is_well, verdict.reason, status["message"], generation=generation))
 
 
+def _is_earlier_move(context: Context, found: Found, report: FollowReport, old: Condition | None) -> bool:
+    """Whether a new KVCluster has adopted the data of one that had taken over."""
+    follow = context.spec.follow
+    if follow is None or report.stage is not Stage.SWITCHED:
+        return False
+    is_new = follow.promote is None and found.workload is None and "revision" not in status_before(context)
+    return is_new or (old is not None and old.reason == Reason.NOT_EMPTY)
+
+
 def _is_due(before: Mapping[str, Any], status: Mapping[str, Any], now_s: float) -> bool:
     age_s = abs(now_s - from_timestamp(before.get("checkTime")))
-    return any(
+    has_lag_doubled = status.get("lagSeconds", 0) > max(2 * before.get("lagSeconds", 0), _NO_LAG_S)
+    return has_lag_doubled or any(
         before.get(key) != status.get(key) and (key not in before or age_s >= _REFRESH_S.get(key, 0.0))
         for key in {*before, *status} - {"checkTime"}
     )
@@ -95,16 +127,48 @@ def _figures(context: Context, report: FollowReport) -> dict[str, Any]:
     seen = max(report.source_revision, before.get("sourceRevision", 0))
     if report.stage is Stage.SWITCHED:
         revision = report.switched_revision
-        return {"revision": revision, "sourceRevision": max(seen, revision)}
-    figures = {"revision": report.revision, "sourceRevision": seen}
+        time = _last_sync_time(context, report)
+        return {"revision": revision, "sourceRevision": max(seen, revision)} | (
+            {"syncTime": time} if time else {}
+        )
+    figures: dict[str, Any] = {"revision": report.revision, "sourceRevision": seen}
     if report.stage is Stage.FOLLOWING:
-        is_level = report.revision >= report.source_revision and report.lag_s < _NO_LAG_S
-        figures["lagSeconds"] = 0 if is_level else round(report.lag_s)
+        figures |= _lag(context, report)
     if follow is not None and follow.promote is Promotion.SWITCH:
         # A request clears the last refusal. So the next one answers this generation of the spec.
         generation = before.get("switchGeneration") if report.refusal else context.observed.generation
         figures |= {"switchGeneration": generation} if generation else {}
     return figures
+
+
+def _lag(context: Context, report: FollowReport) -> dict[str, Any]:
+    synced_s, before_s = context.now_s - report.lag_s, _synced_before(context)
+    if not report.is_lag_known:  # the member has restarted since
+        return _lag_since(min(synced_s, before_s), context)
+    if report.lag_s < _NO_LAG_S and not report.problem:
+        return {"lagSeconds": 0 if report.revision >= report.source_revision else round(report.lag_s)}
+    # The time of the call would make the same moment differ from pass to pass.
+    return _lag_since(before_s if abs(synced_s - before_s) < _NO_LAG_S / 2 else synced_s, context)
+
+
+def _lag_since(synced_s: float, context: Context) -> dict[str, Any]:
+    shown = {"syncTime": to_timestamp(synced_s)}
+    return {**shown, "lagSeconds": lag_at(shown, context.now_s)}
+
+
+def _synced_before(context: Context) -> float:
+    """The last time at which the status proves that the cluster was up to date."""
+    before = status_before(context)
+    checked_s = from_timestamp(before.get("checkTime")) or context.now_s
+    return from_timestamp(before.get("syncTime")) or checked_s - int(before.get("lagSeconds", 0))
+
+
+def _last_sync_time(context: Context, report: FollowReport) -> str:
+    """When a promoted cluster last had all of its source's data, if that is known."""
+    before = status_before(context)
+    if report.synced_ms:
+        return to_timestamp(report.synced_ms / 1000)
+    return to_timestamp(_synced_before(context)) if before.keys() & {"syncTime", "lagSeconds"} else ""
 
 
 def _without_report(context: Context, old: Condition | None) -> _Verdict:
@@ -129,7 +193,7 @@ def _without_report(context: Context, old: Condition | None) -> _Verdict:
 def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
     follow = context.spec.follow
     if report.stage is Stage.SWITCHED:
-        return _Verdict(Phase.PROMOTED, Reason.PROMOTED, _promoted(report))
+        return _Verdict(Phase.PROMOTED, Reason.PROMOTED, _promoted(report, _last_sync_time(context, report)))
     if follow is None:
         message = "spec.follow was removed, but the cluster is not promoted. Add it again, and set promote"
         return _Verdict(Phase.STOPPED, Reason.REMOVED, message)
@@ -145,25 +209,27 @@ def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
             "already, the source is out of date. Otherwise remove promote until the cluster follows"
         )
         return _Verdict(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message)
-    is_filled = report.stage is Stage.FOLLOWING
+    is_filled = report.has_whole_copy
     if is_filled and follow.promote is Promotion.FORCE:
         return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
     if trouble := _trouble(context, found, report):
+        if report.fence_id:
+            stopped = "the source may be stopped, so nobody takes writes until the follower goes on"
+            trouble = _Verdict(Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {trouble.message}")
         is_asked = is_filled and follow.promote is not None and trouble.reason is not Reason.PENDING
         return trouble._replace(message=trouble.message.rstrip(".") + _USE_FORCE) if is_asked else trouble
     return _healthy(context, follow, report)
 
 
-def _promoted(report: FollowReport) -> str:
+def _promoted(report: FollowReport, sync_time: str) -> str:
+    data = (
+        f"at revision {report.switched_revision}, with the source's data of {sync_time or 'an unknown time'}"
+    )
     if report.was_forced:
         return (
-            f"promoted by force at revision {report.switched_revision}. Later writes to the source are lost, "
-            "and the source was not stopped"
+            f"promoted by force {data}. Later writes to the source are lost, and the source was not stopped"
         )
-    return (
-        f"took over at revision {report.switched_revision}, after a pause of {report.pause_ms} ms. "
-        "The source takes no more writes"
-    )
+    return f"took over {data}, after a pause of {report.pause_ms} ms. The source was stopped then"
 
 
 def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Verdict:
@@ -183,7 +249,8 @@ def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Ver
     if follow.promote is not None or report.switch_id:
         return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
     writes = "go to the source" if follow.passes_on and not report.is_auth_enabled else "need the promotion"
-    return _Verdict(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}")
+    probes = "" if report.spares_probes else _PROBES
+    return _Verdict(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}{probes}")
 
 
 def _trouble(context: Context, found: Found, report: FollowReport) -> _Verdict | None:
@@ -192,6 +259,8 @@ def _trouble(context: Context, found: Found, report: FollowReport) -> _Verdict |
     failed = _Verdict(Phase.STOPPED, Reason.FOLLOWER_FAILED, "")
     if found.secret_problem:
         return failed._replace(message=found.secret_problem)
+    if report.has_verdict:
+        return _Verdict(Phase.STOPPED, Reason.OTHER_HISTORY, report.problem)
     if report.has_follower and not report.problem:
         return None
     if fault := _fault(context, found):

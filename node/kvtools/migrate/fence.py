@@ -1,0 +1,167 @@
+"""Stops a source's writes on behalf of one switch, whose ID names the fence's owner.
+
+- A kvcluster with feature level 2 stores the owner itself, and stays healthy.
+- etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
+- An older kvcluster stores every client's alarm under ID 0, like a real one.  So the switch first grants a
+  lease as its claim.  During the alarm no lease can begin or end, and the lowest claim owns the alarm.
+"""
+
+import secrets
+from contextlib import aclosing, suppress
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError
+from kvclient.methods import ALARM, DELETE_RANGE, LEASE_GRANT
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
+from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, LeaseGrantRequest
+from kvnode.storage.snapshots import MAGIC
+
+from kvtools.changes.reader import current
+
+__all__ = ["FENCED", "Fence", "needs_alarm"]
+
+#: How a server with a CORRUPT alarm refuses a write.
+FENCED: Final = "etcdserver: corrupt cluster"
+_NO_ID: Final = 0
+#: The upper half of the ID of each claim.
+_CLAIM: Final = 0x6B766663
+#: The claim of a follower that died before its alarm holds up other switches for this long.
+_CLAIM_TTL_S: Final = 30
+
+
+class Fence:
+    """The fence of the switch ``owner``.
+
+    Args:
+        raised: The switches that are known to have raised an alarm without an ID; `put_up` adds to it.
+            A claim alone is no proof: its follower may have died, and a real alarm may have come then.
+    """
+
+    def __init__(self, source: Client, owner: int, raised: set[int] | None = None) -> None:
+        self._source, self._owner = source, owner
+        self._raised = set() if raised is None else raised
+        self._claim = _CLAIM << 32 | owner & 0xFFFFFFFF
+
+    async def obstacle(self) -> str:
+        """Say what has stopped the source, other than this fence."""
+        state = (await _status(self._source)).state
+        if state.fenced_by not in (0, self._owner):
+            return f"the source takes no writes, because it was switched to {state.replaced_by}"
+        if all([await self._owns(alarm) for alarm in await self._alarms()]):
+            return ""
+        return (
+            "the source has a CORRUPT alarm and takes no writes.  Perhaps another cluster has taken over, or"
+            " a switch was interrupted; find out why before you run `kvctl alarm disarm` there"
+        )
+
+    async def check_in_charge(self) -> None:
+        """Refuse if another cluster takes the writes.  Stopping the source wouldn't stop that one."""
+        if obstacle := await self.obstacle():
+            raise FollowError(obstacle)
+        state = (await _status(self._source)).state
+        if state.phase in (FollowState.FILLING, FollowState.FOLLOWING):
+            raise FollowError(f"the source itself follows {state.source}; let the source take over first")
+
+    async def is_up(self) -> bool:
+        if (await _status(self._source)).state.fenced_by == self._owner != 0:
+            return True
+        return any([await self._owns(alarm) for alarm in await self._alarms()])
+
+    async def put_up(self, successor: str) -> None:
+        """Stop the source.  Only `confirm` tells whether this switch has won."""
+        source, status = self._source, await _status(self._source)
+        if status.has_level_2:
+            if not await self.is_up():  # it is an alarm if the level has risen since
+                stop = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=self._owner, text=successor)
+                await control.step(source, stop)
+            return
+        if status.HasField("header") or await _is_member(source):
+            if await self.is_up():
+                return
+            await self._grant_claim()
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=self._owner, alarm=AlarmType.CORRUPT)
+        await source.call(ALARM, alarm)
+
+    async def confirm(self, revision: int) -> None:
+        """Refuse unless this fence alone holds the source at ``revision``."""
+        if obstacle := await self.obstacle():
+            raise FollowError(obstacle)
+        is_stopped = (await _status(self._source)).state.fenced_by == self._owner or (
+            await self._refuses_writes() and await self.is_up()
+        )
+        if not is_stopped or (await current(self._source)).revision != revision:
+            raise FollowError("the source still takes writes, although it was told to stop")
+
+    async def lift(self) -> None:
+        """Remove this fence, and no other fence or alarm."""
+        if not await needs_alarm(self._source):
+            resume = FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=self._owner)
+            await control.step(self._source, resume)
+        while True:
+            # While the claim exists, the alarm of a rival that has lost can still become this switch's.
+            await self._revoke_claim()
+            own = [alarm for alarm in await self._alarms() if await self._owns(alarm)]
+            if not own:
+                return
+            await self._source.maintenance.disarm(own[0])
+
+    async def _alarms(self) -> list[AlarmMember]:
+        alarms = (await self._source.maintenance.alarms()).alarms
+        return [alarm for alarm in alarms if alarm.alarm == AlarmType.CORRUPT]
+
+    async def _owns(self, alarm: AlarmMember) -> bool:
+        if alarm.memberID != _NO_ID:
+            return alarm.memberID == self._owner
+        return self._owner in self._raised and min(await self._claims(), default=0) == self._claim
+
+    async def _claims(self) -> set[int]:
+        return {lease.ID for lease in (await self._source.lease.list()).leases if lease.ID >> 32 == _CLAIM}
+
+    async def _grant_claim(self) -> None:
+        self._raised.add(self._owner)
+        await self._revoke_claim()  # that of an earlier follower may be about to expire
+        await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim, TTL=_CLAIM_TTL_S))
+        if await self._claims() != {self._claim}:
+            raise FollowError(
+                f"another cluster has begun to take over from the source in the last {_CLAIM_TTL_S} s"
+            )
+
+    async def _revoke_claim(self) -> None:
+        if self._owner in self._raised and self._claim in await self._claims():
+            try:
+                await self._source.lease.revoke(self._claim)
+            except KvClientError as error:
+                if error.text != FENCED:
+                    raise
+
+    async def _refuses_writes(self) -> bool:
+        """Try a write that would change nothing.  kvcluster's first release ignores a client's alarm."""
+        request = DeleteRangeRequest(key=b"kvcluster/" + secrets.token_hex().encode())
+        try:
+            await self._source.call(DELETE_RANGE, request)
+        except KvClientError as error:
+            if error.text != FENCED:
+                raise
+            return True
+        return False
+
+
+async def needs_alarm(source: Client) -> bool:
+    """Whether only an alarm stops this source.  Any alarm fails its health probes."""
+    return not (await _status(source)).has_level_2
+
+
+async def _status(source: Client) -> FollowStatusResponse:
+    """Return an empty status for etcd and for version 0.1.0."""
+    with suppress(FollowError):
+        return await control.status(source)
+    return FollowStatusResponse()
+
+
+async def _is_member(source: Client) -> bool:
+    """Only the format of its snapshot tells version 0.1.0 from etcd."""
+    async with aclosing(source.maintenance.snapshot()) as chunks:
+        return (await anext(chunks)).data.startswith(MAGIC)

@@ -1,0 +1,151 @@
+"""Decides whether the source on one connection may change the cluster's copy."""
+
+import asyncio
+import logging
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError, OtherSourceError
+from kvclient.history import position_of
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
+
+from kvtools.changes.continuity import Break, Cause, Mark, check, digest_of, history_of, pages_at, same_keys
+from kvtools.changes.reader import current
+from kvtools.migrate.feed import Feed
+from kvtools.migrate.fence import Fence
+from kvtools.migrate.filling import fill
+from kvtools.migrate.steps import Steps
+
+__all__ = ["Proof", "check_finished_move"]
+
+#: How often to look for a new term of the source.
+_LOOK_S: Final = 1.0
+#: After a restart, a member's lag is too long by this many looks at most.
+_LOOKS_PER_NOTE: Final = 5
+
+log = logging.getLogger(__name__)
+
+
+class Proof:
+    """What is known about one connection to the source.
+
+    Args:
+        source: A pinned client.
+        replaces_at: The revision at which a person has given the copy up, or 0.
+    """
+
+    def __init__(self, source: Client, target: Client, replaces_at: int, scratch: Path | None) -> None:
+        self.source, self._target = source, target
+        self._replaces_at, self._scratch = replaces_at, scratch
+        self._same_keys = partial(same_keys, source, target)
+        #: Whether the source has passed through the copy's state.
+        self.is_proven = False
+        self.is_filling = False
+        #: Whether the users came over this connection.  A rolled-back source reuses its auth revisions.
+        self.has_users = False
+        #: Whether the source has compacted the revision that the copy needs next.
+        self.needs_refill = False
+
+    async def prepare(self, steps: Steps, status: FollowStatusResponse) -> None:
+        """Prove the source's history, and refill the copy if the stream of changes can't continue it.
+
+        Raises:
+            OtherSourceError: The source is not proven to continue the copy.
+        """
+        if not self.is_proven and (found := await check(self.source, _mark_in(status), self._same_keys)):
+            await self._replace(steps, status, found)
+        elif self.needs_refill:
+            await self._refill(steps, status)
+        self.is_proven, self.needs_refill = True, False
+
+    async def note(self, steps: Steps, revision: int) -> FollowState:
+        """Let the cluster store the source's mark, and the time at which the copy was last up to date."""
+        mark = (await self._mark(revision)).encode()
+        return (await steps.send(FollowRequest(step=FollowRequest.NOTE, source_mark=mark))).state
+
+    async def keep_notes(self, steps: Steps, feed: Feed) -> None:
+        """Repeat `note` without end, as soon as the cluster's level allows it."""
+        while not (await control.status(self._target)).has_level_2:
+            await asyncio.sleep(_LOOK_S)
+        while True:
+            state = await self.note(steps, feed.revision)
+            for _ in range(_LOOKS_PER_NOTE if state.synced_ms else 1):
+                await asyncio.sleep(_LOOK_S)
+                if (await self._mark(feed.revision)).encode() != state.source_mark:
+                    break
+
+    async def complete(self, steps: Steps, status: FollowStatusResponse) -> None:
+        """Begin or resume a fill.  An incomplete copy can't be read, so `prepare` compares it afterwards."""
+        revision, mark = status.header.revision, await self._mark()
+        is_resumed, self.is_proven = revision > 1, False
+        if is_resumed:
+            found = await check(self.source, _mark_in(status))
+            if found and found.cause is not Cause.UNPROVEN:
+                raise OtherSourceError(found.text)
+            if found:
+                mark = mark._replace(term_id=0)  # or the next follower would take the result as proven
+        self.is_filling = True
+        try:
+            await fill(self.source, steps, revision, self._scratch, mark=mark.encode())
+        finally:
+            self.is_filling = False
+        self.is_proven, self.needs_refill = not is_resumed, False
+        self.has_users = True
+
+    async def _replace(self, steps: Steps, status: FollowStatusResponse, found: Break) -> None:
+        """Follow an unproven source if a person has said so, and no revision would get a second meaning."""
+        revision = status.header.revision
+        is_possible = found.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
+        if not is_possible or (await current(self.source)).revision < revision:
+            raise OtherSourceError(found.text)
+        if revision != self._replaces_at:
+            raise OtherSourceError(found.text, replaceable_at=revision)
+        log.warning("%s; the copy is replaced, as --replace-copy-at allows", found.text)
+        if (is_same := await self._same_keys(revision)) is None:
+            pages = pages_at(self._target, revision, is_serializable=True)
+            await self._refill(steps, status, {digest_of(pair) async for page in pages for pair in page.kvs})
+        elif not is_same:
+            raise OtherSourceError(f"the source's revision {revision} differs from the copy's")
+
+    async def _refill(
+        self, steps: Steps, status: FollowStatusResponse, digests: set[int] | None = None
+    ) -> None:
+        revision = status.header.revision
+        if not status.has_level_2 and revision not in (1, self._replaces_at):
+            raise OtherSourceError(
+                "the source has compacted revisions that the copy lacks.  Below feature level 2, the copy is"
+                " lost if the source fails during a refill",
+                replaceable_at=revision,
+            )
+        mark, stages = (await self._mark()).encode(), status.has_level_2 and revision > 1
+        await fill(self.source, steps, revision, self._scratch, mark=mark, stages=stages, digests=digests)
+
+    async def _mark(self, revision: int = 0) -> Mark:
+        """Return the part of a revision's mark that the cluster doesn't know anyway."""
+        if (status := await history_of(self.source)) is None:
+            return Mark(0, 0)
+        position = position_of(status.lineage, min(revision, status.lineage.revision))
+        return Mark(0, 0, position.history_id, position.term_id)
+
+
+def _mark_in(status: FollowStatusResponse) -> Mark:
+    state = status.state
+    noted = Mark.decode(state.source_mark) if state.source_mark else Mark(0, 0)
+    return noted._replace(
+        cluster_id=state.source_id, revision=status.header.revision, auth_revision=status.auth_revision
+    )
+
+
+async def check_finished_move(source: Client, state: FollowState) -> None:
+    """Refuse unless the source is still as the cluster's switch has left it."""
+    header = await current(source)
+    is_unchanged = (header.cluster_id, header.revision) == (state.source_id, state.switched_revision)
+    if (
+        state.was_forced
+        or not is_unchanged
+        or not await Fence(source, state.fence_id, {state.fence_id}).is_up()
+    ):
+        raise FollowError(f"the source is at revision {header.revision}, and that switch doesn't stop it")

@@ -1,0 +1,140 @@
+"""Only one standby takes over, and each lifts only its own fence."""
+
+import asyncio
+import signal
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from kvclient.aio import Client
+from kvclient.errors import KvClientError
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError
+from kvclient.methods import ALARM
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
+from kvtest.following import FollowerProcess, caught_up, eventually, following, kvctl, last_steps
+from kvtest.processes import ClusterProcesses
+from kvtools.migrate.fence import Fence
+
+Start = Callable[..., ClusterProcesses]
+Connect = Callable[..., Client]
+
+pytestmark = pytest.mark.slow
+#: What members raise if no majority has the same data.
+CORRUPT = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=AlarmType.CORRUPT)
+each_kind = pytest.mark.parametrize("kind", ["etcd", "kvnode", "2184b70"])
+
+
+async def record_fence(target: Client) -> int:
+    """Leave the cluster as a follower does that dies just before it stops the source."""
+    steps, switch_id = await last_steps(target), await control.ask_switch(target)
+    await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=switch_id))
+    return switch_id
+
+
+@each_kind
+async def test_one_of_two_fences_wins_at_most_and_a_real_alarm_stays(
+    start: Start, connect: Connect, kind: str
+) -> None:
+    source = connect(start(kind))
+
+    async def wins(fence: Fence) -> bool:
+        try:
+            await fence.put_up("elsewhere")
+            await fence.confirm(revision)
+        except (FollowError, KvClientError):
+            await fence.lift()
+            return False
+        return True
+
+    for owner in range(10, 20, 2):
+        revision = (await source.put("key", "open")).header.revision
+        fences = [Fence(source, owner), Fence(source, owner + 1)]
+        won = await asyncio.gather(*map(wins, fences))
+        assert sum(won) <= 1
+        assert [await fence.is_up() for fence in fences] == won
+        for fence in fences * 2:  # a loser's claim can end only after the winner's alarm
+            await fence.lift()
+
+    await source.call(ALARM, CORRUPT)
+    assert not await wins(Fence(source, 99))
+    assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [0]
+
+
+@each_kind
+async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
+    start: Start, connect: Connect, tmp_path: Path, kind: str
+) -> None:
+    old, new = start(kind), start()
+    source, late, winner = connect(old), connect(new), connect(start())
+    async with following(source, late):
+        pass
+    await record_fence(late)
+    assert "nobody takes writes" in (await kvctl(new, "migrate", "status")).stdout
+    async with following(source, winner):
+        await control.switch(winner)
+
+    async def has_settled() -> bool:
+        found = await control.status(late)
+        assert found.state.phase == FollowState.FOLLOWING
+        return not found.state.fence_id and "takes no writes" in found.problem
+
+    with FollowerProcess(old.endpoints, new.endpoints, tmp_path / "log"):
+        await eventually(has_settled, "the late switch is refused")
+    with pytest.raises(KvClientError, match=r"was switched to|corrupt cluster"):
+        await source.put("key", "late")
+
+
+async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Start, connect: Connect) -> None:
+    old = start()
+    fence = Fence(source := connect(old), 7)
+    await fence.put_up("http://new:2379")
+    old.stop()
+    await asyncio.to_thread(old.start)
+    assert [old[0].http_get(path)[0] for path in ("/health", "/readyz", "/livez")] == [200] * 3
+    assert "kvnode_fenced 1" in old[0].http_get("/metrics")[1]
+    assert not (await source.maintenance.alarms()).alarms
+    for call in (
+        source.put("key", "1"),
+        source.delete("key"),
+        source.call(ALARM, CORRUPT),  # the fence of a follower of version 0.2.0
+        source.lease.grant(9),
+        source.auth.add_role("r"),
+    ):
+        with pytest.raises(KvClientError, match="was switched to http://new:2379"):
+            await call
+    assert "takes writes again" in (await kvctl(old, "alarm", "disarm")).stderr
+    with pytest.raises(FollowError, match="was lifted"):  # as a request that was delayed
+        await fence.put_up("http://new:2379")
+    await source.put("key", "1")
+
+
+async def test_ctrl_c_in_a_switch_leaves_one_side_in_charge(
+    start: Start, connect: Connect, tmp_path: Path
+) -> None:
+    old, new = start("etcd"), start()
+    source, target = connect(old), connect(new)
+    flags = ("--max-pause=90s", "--command-timeout=60s")
+    with FollowerProcess(old.endpoints, new.endpoints, tmp_path / "log", *flags) as follower:
+        await caught_up(source, target)
+        await control.ask_switch(target)
+        while not (await source.maintenance.alarms()).alarms:
+            assert not (await control.status(target)).state.refusal
+        follower.process.send_signal(signal.SIGINT)
+        await asyncio.to_thread(follower.wait)
+    assert (await control.status(target)).state.phase == FollowState.SWITCHED
+
+
+async def test_a_finished_move_is_not_taken_for_the_next_one(start: Start, connect: Connect) -> None:
+    old, new = start("etcd"), start()
+    source, target = connect(old), connect(new)
+    async with following(source, target):
+        assert "turn off its liveness probe" in (await kvctl(new, "migrate", "switch")).stderr
+    follow = ("migrate", "--from", old.endpoints[0])
+    assert (await kvctl(new, *follow)).returncode == 0  # a supervisor's restart
+    await source.maintenance.disarm((await source.maintenance.alarms()).alarms[0])
+    for command in (follow, ("migrate", "switch")):
+        done = await kvctl(new, *command)
+        assert (done.returncode, done.stdout) == (1, "")
+        assert "Another move needs a new cluster" in done.stderr

@@ -1,0 +1,173 @@
+"""A standby keeps its copy whatever becomes of the source, and knows how old it is."""
+
+import asyncio
+import json
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from kvclient.aio import Client
+from kvclient.errors import KvClientError
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError, OtherSourceError
+from kvclient.keys import everything
+from kvclient.methods import ROLE_LIST
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvnode.pb.rpc_pb2 import AuthRoleListRequest
+from kvtest.following import contents, eventually, following, kvctl, last_steps
+from kvtest.processes import ClusterProcesses
+from kvtools.migrate.follower import Follower
+
+Start = Callable[..., ClusterProcesses]
+Connect = Callable[..., Client]
+
+pytestmark = pytest.mark.slow
+
+
+async def restart(cluster: ClusterProcesses, *, wipes: bool = False) -> None:
+    await asyncio.to_thread(cluster.stop)
+    if wipes:
+        cluster[0].wipe()
+    await asyncio.to_thread(cluster.start)
+
+
+async def write_and_compact(client: Client, *keys: str, value: bytes = b"") -> None:
+    revisions = [(await client.put(key, value)).header.revision for key in keys]
+    await client.compact(revisions[-1], is_physical=True)
+
+
+async def keys_of(client: Client) -> list[bytes]:
+    return [pair.key for pair in (await client.range(everything(), is_serializable=True)).kvs]
+
+
+@pytest.mark.parametrize(("kind", "level"), [("kvnode", "2"), ("etcd", "2"), ("kvnode", "1")])
+async def test_only_a_person_gives_up_the_copy_of_a_wiped_source(
+    start: Start, connect: Connect, kind: str, level: str
+) -> None:
+    old, new = start(kind), start(max_feature_level=level)
+    source, target = connect(old), connect(new)
+    await source.put("order", "1")
+    async with following(source, target) as follower:
+        await restart(old, wipes=True)
+        with suppress(KvClientError):
+            await target.put("passed on", "1", timeout_s=1)
+        with pytest.raises(OtherSourceError):
+            await follower
+    assert await keys_of(source) == []
+
+    await write_and_compact(source, *["beat"] * 5)
+    await restart(new)
+    for other_revision in (0, 3):
+        with pytest.raises(FollowError, match="The copy is kept"):
+            await Follower(source, target, replaces_at=other_revision).run()
+    with pytest.raises(FollowError, match="The copy is kept"):
+        await last_steps(target)  # as a follower of version 0.2.0 attaches
+    assert await keys_of(target) == [b"order"]
+
+    async with following(source, target, replaces_at=2):
+        assert await contents(target) == await contents(source)
+    async with following(source, target):
+        assert not control.has_verdict((await control.status(target)).state)
+
+
+async def test_two_histories_are_not_mixed_even_on_a_persons_word(start: Start, connect: Connect) -> None:
+    old, new = start("etcd"), start()
+    source, target = connect(old), connect(new)
+    await source.put("order", "1")
+    async with following(source, target):
+        pass
+    await restart(old, wipes=True)
+    await write_and_compact(source, "at the revision of the order", "b", "c")
+    with pytest.raises(OtherSourceError, match=r"can no longer be compared.*--replace-copy-at=2"):
+        await Follower(source, target).run()
+    with pytest.raises(OtherSourceError, match=r"differ from the copy's.*start with a new cluster"):
+        await Follower(source, target, replaces_at=2).run()
+    assert await keys_of(target) == [b"order"]
+
+
+async def test_users_are_read_again_after_the_sources_disk_went_back(
+    start: Start, connect: Connect, tmp_path: Path
+) -> None:
+    old = start("etcd")
+    source, target = connect(old), connect(start())
+    old.stop()
+    shutil.copytree(old[0].data_dir, tmp_path / "saved")
+    for role in ("lost", "present"):
+        await asyncio.to_thread(old.start)
+        await source.auth.add_role(role)
+        async with following(source, target):
+            assert list((await target.call(ROLE_LIST, AuthRoleListRequest())).roles) == [role]
+        old.stop()
+        old[0].wipe()
+        shutil.copytree(tmp_path / "saved", old[0].data_dir)
+
+
+@pytest.mark.parametrize(("last", "left"), [("STAGE", [b"old"]), ("UNSTAGE", [b"a", b"b", b"c"])])
+async def test_an_interrupted_refill_leaves_a_whole_copy(
+    start: Start, connect: Connect, last: str, left: list[bytes]
+) -> None:
+    old, new = start(), start()
+    source, target = connect(old), connect(new)
+    await source.put("old", "1")
+    async with following(source, target):
+        pass
+    await source.delete("old")
+    await write_and_compact(source, "a", "b", "c", value=bytes(500_000))
+
+    class Dying(Client):
+        async def call(self, method, request, **options):  # type: ignore[no-untyped-def]
+            response = await super().call(method, request, **options)
+            if isinstance(request, FollowRequest) and FollowRequest.Step.Name(request.step) == last:
+                raise RuntimeError("the follower dies")
+            return response
+
+    async with Dying(new.endpoints, timeout_s=60.0) as dying:
+        with pytest.raises(RuntimeError, match="dies"):
+            await Follower(source, dying).run()
+    old.stop()
+    await restart(new)
+    state = await control.force_switch(target)
+    assert (state.phase, state.staged_steps, await keys_of(target)) == (FollowState.SWITCHED, 0, left)
+
+
+async def test_a_refill_that_exceeds_the_quota_never_begins(start: Start, connect: Connect) -> None:
+    source, target = connect(start()), connect(start(quota_backend_bytes="2000000"))
+    await source.put("old", "1")
+    async with following(source, target):
+        pass
+    await write_and_compact(source, *"abc", value=bytes(1_000_000))
+
+    async def tells() -> bool:
+        return "doesn't fit into the quota" in (await control.status(target)).problem
+
+    follower = asyncio.create_task(Follower(source, target).run())
+    await eventually(tells, "the status names the quota")
+    await control.force_switch(target)
+    await follower
+    assert await keys_of(target) == [b"old"]
+
+
+@pytest.mark.parametrize("level", ["1", "2"])
+async def test_a_restart_does_not_make_the_copy_look_fresh(
+    start: Start, connect: Connect, level: str
+) -> None:
+    old, new = start(), start(max_feature_level=level)
+    target = connect(new)
+
+    async def has_noted() -> bool:
+        return level == "1" or (await control.status(target)).state.synced_ms > 0
+
+    async with following(connect(old), target):
+        await eventually(has_noted, "the cluster stores when it was up to date")
+    await last_steps(target)
+    lost_s = time.time()
+    await restart(new)
+    age_s = time.time() - lost_s
+    found = await control.status(target)
+    assert level == "1" or found.lag_s >= age_s
+    shown = json.loads((await kvctl(new, "migrate", "switch", "--force", "-w", "json")).stdout)
+    assert (shown["was_forced"], shown["is_lag_known"]) == (True, level == "2")
+    assert shown["lag_s"] >= found.lag_s
