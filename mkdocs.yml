@@ -61,9 +61,7 @@ nav:
           - Scheduled backups: docs/guides/scheduled-backups.md
           - Continuous backups: docs/guides/continuous-backups.md
       - Moves and standbys:
-          - From etcd and back: docs/guides/from-etcd-and-back.md
-          - Move from a running etcd: docs/guides/move-from-a-running-etcd.md
-          - Follow and take over: docs/guides/follow-and-take-over.md
+          - Move, or keep a standby: docs/guides/move.md
   - Reference:
       - kvctl: docs/reference/kvctl.md
       - Flags of kvnode: docs/reference/kvnode-flags.md

@@ -40,11 +40,6 @@ ON_KUBERNETES = (
     "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",
     "kubectl annotate kvcluster demo --overwrite kvcluster.dev/backup-now=before-upgrade",
     "kubectl wait kvcluster/demo --for=condition=Ready --timeout=10m",
-    # follow-and-take-over.md, which tests/e2e/test_9_follow.py runs
-    "kubectl wait kvcluster/moved --for=condition=Following --timeout=5m",
-    'kubectl patch kvcluster moved --type=merge -p \'{"spec": {"follow": {"promote": "Switch"}}}\'',
-    "kubectl get secret main-server-tls -o jsonpath='{.data.ca\\.crt}' | base64 -d > ca.crt",
-    'kubectl patch kvcluster standby --type=merge -p \'{"spec": {"follow": {"promote": "Force"}}}\'',
     # users.md, which tests/e2e/test_7_users.py runs
     "kubectl wait kvuser/shop --for=condition=Ready --timeout=5m",
     'kubectl patch secret shop -p "{\\"stringData\\": {\\"password\\": \\"$(openssl rand -hex 20)\\"}}"',
@@ -75,8 +70,8 @@ NOT_RUN = {
 RUN_ELSEWHERE = {
     "docs/guides/readers.md": "tests/documents/test_readers_guide.py",
     "docs/guides/kubectl-kv.md": "tests/e2e/test_9_plugin.py",
-    "docs/guides/move-from-a-running-etcd.md": "tests/kvclient/follow/test_guide.py",
-    "docs/guides/from-etcd-and-back.md": "tests/etcd_files/test_instructions.py",
+    # tests/etcd_files/test_instructions.py and tests/e2e/test_9_follow.py run its other sections.
+    "docs/guides/move.md": "tests/kvclient/follow/test_guide.py",
 }
 COMMANDS = blocks("sh", "python")
 

@@ -22,7 +22,8 @@ CLUSTERS = ("moved", "main", "standby", "again")
 
 
 def guide(language: str) -> list[str]:
-    return [one.text for one in blocks(language) if one.document == "docs/guides/follow-and-take-over.md"]
+    texts = (one.text for one in blocks(language) if one.document == "docs/guides/move.md")
+    return [text for text in texts if "kubectl" in text or "follow:" in text]
 
 
 def shell(workload: Kubernetes, text: str, directory: Path) -> str:

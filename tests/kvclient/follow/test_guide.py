@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -20,7 +21,9 @@ Connect = Callable[..., Client]
 
 pytestmark = pytest.mark.slow
 FOLLOW, STATUS, SWITCH, DISARM, STAND_BY, FORCE = (
-    block.text for block in blocks("sh") if block.document == "docs/guides/move-from-a-running-etcd.md"
+    block.text
+    for block in blocks("sh")
+    if block.document == "docs/guides/move.md" and re.search("//(old|new):", block.text)
 )
 ENVIRONMENT = {
     "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
