@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         UnhealthyClusterError,
         WatchCanceledError,
     )
+    from kvclient.history import NoHistoryError, UnknownTimeError
     from kvclient.keys import KeyRange, everything, from_key, prefix
     from kvclient.lock import Mutex
     from kvclient.mirror import Mirror
@@ -76,6 +77,7 @@ __all__ = [
     "MemberNotFoundError",
     "Mirror",
     "Mutex",
+    "NoHistoryError",
     "NoLeaderError",
     "NoSpaceError",
     "NotElectedError",
@@ -87,6 +89,7 @@ __all__ = [
     "SnapshotFileError",
     "TlsConfig",
     "UnhealthyClusterError",
+    "UnknownTimeError",
     "Watch",
     "WatchBatch",
     "WatchCanceledError",
@@ -106,9 +109,11 @@ _MODULES = {
     "Lock": "sync",
     "Mirror": "mirror",
     "Mutex": "lock",
+    "NoHistoryError": "history",
     "Record": "records",
     "Session": "session",
     "TlsConfig": "tls",
+    "UnknownTimeError": "history",
     "Watch": "sync",
     "WatchBatch": "watch",
     "Watcher": "watch",

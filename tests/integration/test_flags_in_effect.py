@@ -43,7 +43,7 @@ def test_one_member_can_continue_alone_with_its_data(trio: ClusterProcesses) -> 
     assert call_kvctl([survivor.client_url], "put", "alone", "yes").code == 0
     # The flag may stay or be removed.
     survivor.restart()
-    assert "--force-new-cluster has no effect" in survivor.log_text
+    assert survivor.log_text.count("this member continues as the only one") == 2
     del survivor.flags["force-new-cluster"]
     survivor.restart()
     assert call_kvctl([survivor.client_url], "get", "alone").text == "alone\nyes\n"

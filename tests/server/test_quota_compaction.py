@@ -6,7 +6,8 @@ import re
 from pathlib import Path
 
 import pytest
-from kvclient import Client, errors
+from kvclient import errors
+from kvclient.aio import Client
 from kvtest.processes import ClusterProcesses, wait_until
 
 MIB = 2**20

@@ -129,7 +129,7 @@ class JsonPrinter(MessagePrinter):
             }
             for member in state.members
         ]
-        fields: dict[str, Json] = {"summary": state.summary, "members": members}
+        fields: Json = {"summary": state.summary, "members": members}
         if (history := state.history) is not None:
             fields["history"] = {
                 "id": f"{history.id:016x}",

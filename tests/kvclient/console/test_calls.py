@@ -162,6 +162,7 @@ async def test_history_is_paged_and_ends_at_a_compaction(store: Store) -> None:
         await store.client.put("other", "")
     page = await last(records.history(store, b"key"))
     assert ([each["revision"] for each in page["versions"]], page["end"]) == (revisions[:4:-1], "more")
+    assert page["versions"][0]["time_s"] == (await store.client.history.time_of(revisions[-1])).timestamp()
     assert (await last(records.history(store, b"key", revisions[5])))["end"] == "created"
 
     await store.client.compact(revisions[-2] + 1)
