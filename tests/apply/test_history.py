@@ -7,7 +7,7 @@ from kvclient.history import Ancestry, Position, ancestry, position_of
 from kvnode.apply.backup_view import BackupView
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import MalformedCommandError
-from kvnode.apply.history import MAX_TERMS, move_branch, read_lineage
+from kvnode.apply.history import MAX_TERMS, History, move_branch, read_lineage
 from kvnode.apply.levels import HISTORY_LEVEL, LEVEL_KEY, encode_level
 from kvnode.apply.position import read_snapshot_header
 from kvnode.apply.stamp_store import BLOCK_STAMPS
@@ -18,6 +18,7 @@ from kvnode.pb.history_records_pb2 import LeaderStamp
 from kvnode.raft.types import Entry, EntryKind
 from kvnode.server.cluster.clock import agreed_offset
 from kvnode.storage.keyspace import REVISION_PREFIX, is_stamp_key
+from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine
 
 HOUR, YEAR = 3600, 365 * 86400
@@ -205,6 +206,14 @@ def test_a_backup_has_the_lineage_and_nothing_that_an_older_member_would_trip_ov
     assert LEVEL_KEY not in records
     assert not any(key >= REVISION_PREFIX and is_stamp_key(key) for key in records)
     assert read_lineage(records, header) == machine.lineage
+
+    replayed = dict(records)
+    move_branch(replayed, header, 9)
+    restored = MemoryEngine()
+    restored.load(list(replayed.items()))
+    child = History(restored)
+    child.begin(LeaderStamp(history_id=77, term_id=1), 1, 9, 1, restored.batch())
+    assert (child.lineage(9).parent_id, child.lineage(9).branch_revision) == (machine.lineage.id, 9)
 
     machine.put(b"by a member that keeps no history")
     later, before = read_snapshot_header(machine.engine, machine.member_id), dict(records)

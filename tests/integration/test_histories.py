@@ -66,6 +66,17 @@ def refusal_of(member: MemberProcess) -> NoHistoryError | None:
     return None
 
 
+def restore(member: MemberProcess, snapshot: Path) -> None:
+    member.kill()
+    member.wipe()
+    place = [
+        f"--{flag}={member.flags[flag]}"
+        for flag in ("name", "data-dir", "initial-cluster", "initial-advertise-peer-urls")
+    ]
+    kvctl(member, "snapshot", "restore", str(snapshot), *place)
+    member.restart()
+
+
 def next_second() -> int:
     second = int(time.time()) + 1
     wait_until(lambda: time.time() >= second, what="the next second")
@@ -170,14 +181,7 @@ def test_a_rolled_back_recovered_restored_or_new_cluster_is_noticed(cluster: Mak
 
     written_s = time_of(member, put(member))
     kvctl(member, "snapshot", "save", str(tmp_path / "snapshot"))
-    member.kill()
-    member.wipe()
-    place = [
-        f"--{flag}={member.flags[flag]}"
-        for flag in ("name", "data-dir", "initial-cluster", "initial-advertise-peer-urls")
-    ]
-    kvctl(member, "snapshot", "restore", str(tmp_path / "snapshot"), *place)
-    member.restart()
+    restore(member, tmp_path / "snapshot")
     restored = lineage_of(member)
     assert (restored.parent_id, restored.branch_revision) == (recovered.id, 5)
     assert time_of(member, 5) == written_s is not None
@@ -225,11 +229,24 @@ def test_an_upgrade_can_be_rolled_back_until_the_level_rises(cluster: Make, tmp_
     wait_until(lambda: refusal_of(member) is None, what="the level rises")
     assert time_of(member, 2) is None
     assert time_of(member, put(member)) is not None
+    first = lineage_of(member)
+    next_second()
+    put(member)
+    kvctl(member, "snapshot", "save", str(tmp_path / "snapshot"))
     member.terminate()
     member.command = old
     member.start()
     assert member.wait_exit() == 1
     assert "the cluster has feature level 2" in member.log_tail
+
+    # From then on, the way back is a snapshot.
+    restore(member, tmp_path / "snapshot")
+    kvctl(member, "compaction", "--physical", str(put(member)))
+    member.command = (*new, "--feature-level-delay=0s")
+    member.restart()
+    wait_until(lambda: refusal_of(member) is None, what="the level rises again")
+    second = lineage_of(member)
+    assert (second.parent_id, second.branch_revision, time_of(member, 5)) == (first.id, 4, None)
 
 
 def test_one_member_can_hold_the_level(cluster: Make) -> None:

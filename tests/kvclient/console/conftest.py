@@ -30,3 +30,8 @@ def new_cluster(
     return lambda size=1, **options: ClusterProcesses(
         tmp_path_factory.mktemp(request.param), size, command=command, **options
     )
+
+
+@pytest.fixture
+def has_times(cluster: ClusterProcesses) -> bool:
+    return cluster[0].command != (ETCD,)

@@ -124,12 +124,13 @@ def test_keys_are_browsed_by_keyboard_and_follow_changes(page: Page, kv: Client)
     expect(region(page, "Matches").get_by_role("link")).to_have_text(["app/a/settings"])
 
 
-def test_history_shows_differences_and_outlives_a_deletion(page: Page, kv: Client) -> None:
+def test_history_shows_differences_and_outlives_a_deletion(page: Page, kv: Client, has_times: bool) -> None:
     for size in (1, 2, 3):
         kv.put("history", f'{{"name": "db", "size": {size}}}')
     go(page, "key", "history")
     button(page, "History").click()
     expect(page.locator(".removed, .added")).to_have_text(['- "size": 2', '+ "size": 3'])
+    expect(page.locator(".versions time")).to_have_count(3 if has_times else 0)
     page.get_by_label("Compare with").select_option(index=1)
     expect(page.locator(".removed, .added")).to_have_text(['- "size": 1', '+ "size": 3'])
     kv.delete("history")

@@ -155,14 +155,15 @@ async def test_usage_reads_more_than_fits_into_one_answer(store: Store, cluster:
     assert (len(usage["entries"]), usage["largest"][0]["key"]) == (30, "/top/big/5")
 
 
-async def test_history_is_paged_and_ends_at_a_compaction(store: Store) -> None:
+async def test_history_is_paged_and_ends_at_a_compaction(store: Store, has_times: bool) -> None:
     revisions = []
     for number in range(30):
         revisions.append((await store.client.put("key", str(number))).header.revision)
         await store.client.put("other", "")
     page = await last(records.history(store, b"key"))
     assert ([each["revision"] for each in page["versions"]], page["end"]) == (revisions[:4:-1], "more")
-    assert page["versions"][0]["time_s"] == (await store.client.history.time_of(revisions[-1])).timestamp()
+    time_s = (await store.client.history.time_of(revisions[-1])).timestamp() if has_times else None
+    assert page["versions"][0].get("time_s") == time_s
     assert (await last(records.history(store, b"key", revisions[5])))["end"] == "created"
 
     await store.client.compact(revisions[-2] + 1)

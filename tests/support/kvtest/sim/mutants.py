@@ -588,7 +588,7 @@ MUTANTS = (
     Mutant(
         "promoted-after-refusal",
         "takes over although the switch was refused",
-        "kvnode.apply.following:Following._followers_step",
+        "kvnode.apply.following:Following._data_step",
         "not is_asked or request.revision != self._store.writer_revision",
         "False",
         "following",

@@ -21,11 +21,18 @@ class Times:
         #: The second in which a leader appended an entry, by term and index, if its stamp must be right.
         self.appended: dict[tuple[int, int], int] = {}
         self._states: dict[int, object] = {}
+        #: The phase of following in which each history was seen.
+        self._phases: dict[int, int] = {}
         #: By applied index.
         self._positions: dict[int, Position] = {}
 
     def applied(self, applier: Applier, entries: Sequence[Entry], batch: AppliedBatch) -> None:
-        """Check that new revisions have a second in which one of their entries was appended."""
+        """Check that a standby's history ends in time, and that new revisions have their entries' seconds."""
+        if applier.history.is_open:
+            following, history_id = applier.following, applier.history.lineage(0).id
+            phase = following.state.phase
+            if following.is_filling or self._phases.setdefault(history_id, phase) != phase:
+                raise InvariantBrokenError(f"history {history_id:x} has outlived a fill or a switch")
         seconds = [self.appended.get((entry.term, entry.index)) for entry in entries if entry.data]
         if not batch.changes or None in seconds:
             return
