@@ -67,4 +67,4 @@ def _records(data: bytes) -> Iterator[tuple[int, dict[int, Any]]]:
 
 
 def _fields(message: bytes) -> dict[int, Any]:
-    return {field.field_number: field.data for field in UnknownFieldSet(Empty.FromString(message))}
+    return {field.field_number: field.data for field in iter(UnknownFieldSet(Empty.FromString(message)))}
