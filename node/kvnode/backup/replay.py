@@ -117,6 +117,17 @@ class Replay:
     def header(self) -> SnapshotHeader:
         return replace(self._base, revision=self.revision, compact_revision=self.compact_revision)
 
+    @property
+    def users(self) -> dict[bytes, bytes]:
+        """The records about users, roles and authentication."""
+        return {key: value for key, value in self._head.items() if is_about_users(key)}
+
+    def replace_users(self, records: dict[bytes, bytes]) -> None:
+        """Take these records about users and roles, unless they are older than the present ones."""
+        if auth_state(records)[0] >= auth_state(self._head)[0]:
+            self._forget(is_about_users)
+            self._head.update(records)
+
     def sha256(self) -> str:
         """Return a digest that tells results apart, and is known before their records are read."""
         known = self._origin, self.header.encode(), self.time_ms, sorted(self._head.items())
@@ -187,10 +198,7 @@ class Replay:
                     else:
                         self._head.pop(_lease_key(lease_id), None)
             case Kind.USERS:
-                records = decode_records(change.data)
-                if auth_state(records)[0] >= auth_state(self._head)[0]:
-                    self._forget(is_about_users)
-                    self._head.update(records)
+                self.replace_users(decode_records(change.data))
             case Kind.COMPACTION:
                 mark = int.from_bytes(change.data, "big", signed=True)
                 self.compact_revision = max(self.compact_revision, mark)

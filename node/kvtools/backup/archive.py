@@ -12,9 +12,13 @@ from typing import Final, NamedTuple
 
 from kvnode.backup.changes import Change, Hash, decode_changes
 
-from kvtools.backup.catalog import Catalog, Segment, Snapshot
+from kvtools.backup.catalog import Catalog, Point, Segment, Snapshot
+from kvtools.backup.choice import catalogs_of, choose_generation, folder_of_generation
+from kvtools.backup.names import folder_of
+from kvtools.backup.notes import Note, name_of
 from kvtools.backup.retention import Retention, files_before
-from kvtools.changes.errors import DamagedFileError, ForeignArchiveError
+from kvtools.backup.subfolder import Subfolder
+from kvtools.changes.errors import BackupError, DamagedFileError, ForeignArchiveError
 from kvtools.changes.threads import map_ahead
 from kvtools.stores import DamagedError, Key, MissingError, Store, WrongKeyError, pack, suffix, unpack
 
@@ -24,6 +28,7 @@ __all__ = ["Archive", "Manifest", "Progress"]
 Progress = Callable[[int, int], None] | None
 
 _DIGEST_DIGITS: Final = 32
+_REASON: Final = "reason.txt"
 
 
 class Manifest(NamedTuple):
@@ -39,7 +44,10 @@ class Manifest(NamedTuple):
 
 
 class Archive:
-    """The backups of one cluster.  New files are encrypted if there is a key."""
+    """The backups of one cluster.  New files are encrypted if there is a key.
+
+    The files of a catalog are read and written through ``generation(catalog.generation)``.
+    """
 
     def __init__(self, store: Store, key: Key | None = None) -> None:
         self.store, self._key = store, key
@@ -47,21 +55,57 @@ class Archive:
         #: False if the key is a public one, which only writes.
         self.can_read = key is None or bool(key.identities)
 
-    def catalog(self, cluster_id: int | None = None) -> Catalog:
-        """List the archive.  A writer gives its ``cluster_id``, which must be the archive's."""
-        catalog = Catalog(self.store.scan())
-        if any(window.lacks_files for window in islice(catalog.windows(), 1)):
+    def generation(self, number: int) -> "Archive":
+        """Return a generation as an archive of its own."""
+        return (
+            self if number == 1 else Archive(Subfolder(self.store, folder_of_generation(number)), self._key)
+        )
+
+    def catalogs(self) -> list[Catalog]:
+        """List all generations, oldest first."""
+        *older, newest = catalogs_of(self.store.scan())
+        if any(window.lacks_files for window in islice(newest.windows(), 1)):
             # Of the files that are added while a folder is listed, any may be left out.  The second listing
             # has all up to the first one's end.
-            catalog = Catalog(self.store.scan()).until(catalog.segments[-1].number)
-        if cluster_id is not None and catalog.cluster_id not in (None, cluster_id):
-            raise ForeignArchiveError(
-                f"{self.store} has the backups of cluster {catalog.cluster_id:x}, and this is cluster"
-                f" {cluster_id:x}; give each cluster, also a restored one, a folder of its own"
-            )
+            files = self.generation(newest.generation).store.scan()
+            newest = Catalog(files, newest.generation).until(newest.last_number)
+        return [*older, newest]
+
+    def catalog(self, cluster_id: int | None = None) -> Catalog:
+        """List the newest generation.  A writer gives its ``cluster_id``, which must be the archive's."""
+        for catalog in self.catalogs():
+            if cluster_id is not None and catalog.cluster_id not in (None, cluster_id):
+                raise ForeignArchiveError(
+                    f"{self.store} has the backups of cluster {catalog.cluster_id:x}, and this is cluster"
+                    f" {cluster_id:x}; give each cluster, also a restored one, a folder of its own"
+                )
         return catalog
 
+    def catalog_for(self, point: Point) -> Catalog:
+        """List the generation that a point means.  Raises BackupError if there is none, or several."""
+        catalogs = self.catalogs()
+        if not any(each.snapshots for each in catalogs):
+            raise BackupError(f"there is no backup at {self.store}")
+        return choose_generation(catalogs, point)
+
+    def list_notes(self, cluster_id: int, folder: str) -> Catalog:
+        """List only one folder of notes, which is much cheaper than the whole archive."""
+        return Catalog(self.store.scan(f"{folder_of(cluster_id)}/{folder}"))
+
+    def reason(self) -> str:
+        """Return why this generation began, if it isn't the first."""
+        return self.store.read(_REASON).decode(errors="replace").strip() if self.store.exists(_REASON) else ""
+
     # Writing.
+
+    def begin(self, reason: str) -> None:
+        """Create this generation.  No writer goes back to an earlier one."""
+        self.store.put(_REASON, f"{reason}\n".encode())
+
+    def put_note(self, cluster_id: int, note: Note) -> None:
+        # A locked bucket may refuse to write a file again.
+        if not self.store.exists(name := name_of(cluster_id, note)):
+            self.store.put(name, b"")
 
     def put_snapshot_data(
         self, cluster_id: int, snapshot: Snapshot, pieces: Iterable[bytes], size_hint: int
@@ -89,7 +133,7 @@ class Archive:
         return f"{segment.stem(cluster_id)}-{_digest(data)}{suffix(self._key)}", data
 
     def prune(self, retention: Retention, now_ms: int, catalog: Catalog | None = None) -> list[str]:
-        """Delete the files that are no longer needed, by default after a new listing.  Return their names.
+        """Delete the files that a generation no longer needs, by default the newest.  Return their names.
 
         Raises:
             DamagedFileError: The snapshot that would replace the older ones is damaged, so they stay.
@@ -98,12 +142,13 @@ class Archive:
         kept = retention.oldest_kept(catalog, now_ms)
         if kept is None or not (names := files_before(catalog, kept)):
             return []
-        self.check(kept)
+        files = self.generation(catalog.generation)
+        files.check(kept)
         # An interrupted deletion must leave no snapshot that seems usable but isn't.
         manifests = sum(name.endswith(".json") for name in names)
         for name in names[:manifests]:
-            self.store.delete(name)
-        for _ in map_ahead(self.store.delete, names[manifests:], lambda _: 0):
+            files.store.delete(name)
+        for _ in map_ahead(files.store.delete, names[manifests:], lambda _: 0):
             pass
         return names
 

@@ -1,97 +1,96 @@
-"""What an archive holds, and what can be restored from it, judging by the names of its files alone."""
+"""What one generation of an archive holds, and what can be restored from it, by its files' names alone."""
 
 import re
-from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator
 from copy import copy
-from dataclasses import dataclass
-from datetime import UTC, datetime
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
-from kvtools.backup.names import FORMAT_VERSION, Segment, Segments, Snapshot, folder_of, parse_snapshot
+from kvtools.backup.clock import PRECISION_MS
+from kvtools.backup.holes import ClockHole, clock_jumps, outages
+from kvtools.backup.names import (
+    FORMAT_VERSION,
+    Segment,
+    Segments,
+    Snapshot,
+    digest_in,
+    folder_of,
+    parse_snapshot,
+)
+from kvtools.backup.notes import Claim, Hole, Note, Origin, parse_note
+from kvtools.backup.window import HoleError, Point, Window, time_text
 from kvtools.changes.errors import BackupError, ForeignArchiveError
 from kvtools.stores import Entry
 
 __all__ = ["Catalog", "Point", "Segment", "Snapshot", "Window", "time_text"]
 
-_FOLDER: Final = re.compile(r"v(\d+)-([0-9a-f]{16})/(?:snapshots|changes)/")
+N = TypeVar("N", bound=Note)
+
+_FOLDER: Final = re.compile(r"v(\d+)-([0-9a-f]{16})/(?:snapshots|changes|notes|writers)/")
 
 
-def time_text(time_ms: int) -> str:
-    moment = datetime.fromtimestamp(time_ms // 1000, UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
+class _Run(NamedTuple):
+    """The segments from index ``start`` to before ``stop``, which follow each other without a break."""
 
-
-@dataclass(frozen=True, slots=True)
-class Point:
-    """A revision or a time to restore.  Without either, it is the latest state."""
-
-    revision: int | None = None
-    time_ms: int | None = None
-
-    def __str__(self) -> str:
-        if self.revision is not None:
-            return f"revision {self.revision}"
-        return "the latest state" if self.time_ms is None else time_text(self.time_ms)
-
-
-@dataclass(slots=True)
-class Window:
-    """A snapshot, and the segments that follow it without a break."""
-
-    snapshot: Snapshot
-    segments: Segments
-    #: Why later segments can't be used.
+    start: int
+    stop: int
+    last_revision: int
+    last_time_ms: int
     problem: str = ""
-    #: Whether that is because files are missing, and not because of a compaction.
     lacks_files: bool = False
-    last_revision: int = 0
-    last_time_ms: int = 0
 
-    def has(self, point: Point) -> bool:
-        if point.revision is not None:
-            return self.snapshot.revision <= point.revision <= self.last_revision
-        return point.time_ms is None or self.snapshot.time_ms <= point.time_ms <= self.last_time_ms
 
-    def segments_to(self, point: Point) -> Segments:
-        """Return the segments that a restore of the point reads."""
-        revision, time_ms = self.snapshot.revision, self.snapshot.time_ms
-        for index, (_, _, last, last_ms) in enumerate(self.segments.spans()):
-            has_revision = point.revision is not None and revision >= point.revision
-            if has_revision or (point.time_ms is not None and time_ms >= point.time_ms):
-                return self.segments[:index]
-            revision, time_ms = last, last_ms
-        return self.segments
+class _End(NamedTuple):
+    """The first or the last point of a window."""
+
+    revision: int
+    time_ms: int
+    problem: str = ""
 
 
 class Catalog:
-    """The files of an archive, oldest first.  Files with other names are ignored.
+    """The files of a generation, oldest first.  Files with other names are ignored.
 
     Raises:
         ForeignArchiveError: There are files of several clusters, or of a later format.
     """
 
-    def __init__(self, files: Iterable[str | Entry]) -> None:
+    def __init__(self, files: Iterable[str | Entry], generation: int = 1) -> None:
+        self.generation = generation
         self.cluster_id: int | None = None
         #: The manifests.  A snapshot counts only once it has one.
         self.snapshots: list[Snapshot] = []
         self.snapshot_data: list[Snapshot] = []
-        packed = []
+        self._notes: list[Note] = []
+        self._packed: list[bytes] = []
         for file in files:
-            name, size_bytes = (file, 0) if isinstance(file, str) else (file.name, file.size)
-            if found := _FOLDER.match(name):
-                self._check_folder(name, int(found[1]), int(found[2], 16))
-                if segment := Segments.pack(name, size_bytes):
-                    packed.append(segment)
-                elif snapshot := parse_snapshot(name):
-                    (self.snapshots if name.endswith(".json") else self.snapshot_data).append(snapshot)
+            self.add(*((file, 0) if isinstance(file, str) else (file.name, file.size)))
+        self.finish()
+
+    def add(self, name: str, size_bytes: int) -> None:
+        """Add a file to a catalog that was made without any.  Call `finish` after the last."""
+        if found := _FOLDER.match(name):
+            self._check_folder(name, int(found[1]), int(found[2], 16))
+            if segment := Segments.pack(name, size_bytes):
+                self._packed.append(segment)
+            elif snapshot := parse_snapshot(name):
+                (self.snapshots if name.endswith(".json") else self.snapshot_data).append(snapshot)
+            elif note := parse_note(name):
+                self._notes.append(note)
+
+    def finish(self) -> None:
         self.snapshots.sort()
-        packed.sort()
-        # `join` would need 80 more bytes for each segment.
-        joined = bytearray()
-        for segment in packed:
-            joined += segment
-        self.segments = Segments(self.cluster_id or 0, memoryview(joined))
+        listed = Segments.join(self.cluster_id or 0, self._packed)
+        strays = _strays(listed, claims := self.notes(Claim))
+        #: The segments that a writer has uploaded after another one took over.
+        self.strays = [listed[index] for index in strays]
+        for index in reversed(strays):
+            del self._packed[index]
+        self.segments = Segments.join(listed.cluster_id, self._packed) if strays else listed
+        self._packed = []
+        #: The segments up to this number are from version 0.2.0, which noted no holes.
+        self.unclaimed = min(each.segment for each in claims) - 1 if claims else self.last_number
+        unnoted = outages(self.until(self.unclaimed).segments)
+        self._holes = [*self.notes(Hole), *unnoted, *clock_jumps(self.segments)]
 
     def _check_folder(self, name: str, version: int, cluster_id: int) -> None:
         if version != FORMAT_VERSION:
@@ -102,18 +101,42 @@ class Catalog:
             )
         self.cluster_id = cluster_id
 
+    def notes(self, kind: type[N]) -> list[N]:
+        return sorted(each for each in self._notes if isinstance(each, kind))
+
+    @property
+    def history_ids(self) -> set[int]:
+        return {each.history_id for each in self.notes(Origin)} - {0}
+
     @property
     def last_number(self) -> int:
         """The highest number that a segment has had."""
-        return max(
-            [0, *(each.number for each in self.segments[-1:]), *(each.segment for each in self.snapshots)]
-        )
+        listed = max((number for number, _, _, _ in self.segments.spans()), default=0)
+        return max([listed, *(each.segment for each in self.snapshots)])
+
+    @property
+    def last_segment(self) -> Segment | None:
+        """The segment that reaches furthest."""
+        ends = ((last, index) for index, (_, _, last, _) in enumerate(self.segments.spans()))
+        return self.segments[max(ends)[1]] if self.segments else None
+
+    @property
+    def last_revision(self) -> int:
+        segment = self.last_segment
+        return max([segment.last if segment else 0, *(each.revision for each in self.snapshots[-1:])])
 
     @property
     def without_data(self) -> list[str]:
         """The manifests whose snapshot's file is gone."""
         present = {each[:4] for each in self.snapshot_data}
         return [each.name for each in self.snapshots if each[:4] not in present]
+
+    @property
+    def extent(self) -> str:
+        """Its times and revisions, for a person who has to choose.  It must have a snapshot."""
+        first, last = self.snapshots[0], next(self.windows())
+        times = f"{time_text(first.time_ms)} to {time_text(last.last_time_ms)}"
+        return f"{times}, revisions {first.revision} to {last.last_revision}"
 
     def since(self, kept: Snapshot) -> "Catalog":
         """Return the files that this snapshot and the later ones need.
@@ -128,10 +151,58 @@ class Catalog:
         return rest
 
     def until(self, number: int) -> "Catalog":
-        """Return the files without the segments that have a higher number."""
+        """Return the files before the first segment that has a higher number."""
         rest = copy(self)
-        rest.segments = self.segments[: bisect_right(self.segments, number, key=lambda each: each.number)]
+        higher = (index for index, (each, _, _, _) in enumerate(self.segments.spans()) if each > number)
+        rest.segments = self.segments[: next(higher, None)]
         return rest
+
+    def windows(self, damaged: Collection[str] = ()) -> Iterator[Window]:
+        """Yield how far each snapshot can be brought forward without the damaged files, newest first.
+
+        For example, with snapshots of revisions 10, 25 and 60::
+
+            segment      1        2        3        4
+            revisions    11-20    21-30    31-40    61-70
+
+        The snapshot of 60 reaches 70 with segment 4.  That of 25 begins inside segment 2, and ends at 40: the
+        numbers go on but the revisions don't, so a compaction came first.  That of 10 takes segment 1, and
+        then shares the rest with that of 25.  Without segment 2 it would end at 20, and lack files.
+        """
+        later: _Run | None = None
+        for snapshot, start in zip(reversed(self.snapshots), reversed(self._starts()), strict=True):
+            if snapshot.name not in damaged:
+                run = self._run(snapshot, start, later, damaged)
+                later = run if run.stop > run.start else later
+                yield self._window(snapshot, run)
+
+    def gaps(self) -> list[tuple[int, int]]:
+        """Return the periods between the first and the last time that no window can restore."""
+        gaps, reached_ms = [], 0
+        for first_ms, last_ms in sorted(period for each in self.windows() for period in each.periods()):
+            if 0 < reached_ms < first_ms:
+                gaps.append((reached_ms, first_ms))
+            reached_ms = max(reached_ms, last_ms)
+        return gaps
+
+    def has(self, point: Point) -> bool:
+        return any(window.has(point) for window in self.windows())
+
+    def choose(self, point: Point, damaged: Collection[str] = ()) -> Window:
+        """Return the window with the newest snapshot from which the point can be restored.
+
+        Raises:
+            BackupError: There is none.  The message names the nearest points that can be restored.
+        """
+        if not self.snapshots:
+            raise BackupError("there is no backup at this place")
+        latest, tried = self.last_revision, []
+        for window in self.windows(damaged):
+            is_short = bool(window.problem) or window.last_revision < latest
+            if window.has(point) and not (point.is_latest and is_short):
+                return window
+            tried.append(window)
+        raise _refusal(point, tried, latest)
 
     def _starts(self) -> list[int]:
         """Return for each snapshot the index of the first segment that may have changes which it lacks."""
@@ -144,67 +215,103 @@ class Catalog:
                 break
         return starts + [len(self.segments)] * len(waiting)
 
-    def windows(self, damaged: Collection[str] = ()) -> Iterator[Window]:
-        """Yield how far each snapshot can be brought forward without the damaged files, newest first."""
-        later: tuple[int, Window, int] | None = None
-        for snapshot, start in zip(reversed(self.snapshots), reversed(self._starts()), strict=True):
-            if snapshot.name in damaged:
-                continue
-            window = Window(snapshot, Segments(), last_revision=snapshot.revision)
-            stop, end_ms = start, 0
-            former = max(snapshot.segment, self.segments[start - 1].number if start else 0)
-            for number, after, last, time_ms in self.segments[start:].spans():
-                skips_revisions = after > window.last_revision
-                if number > former + 1 and (skips_revisions or stop > start):
-                    missing = f"{folder_of(self.segments.cluster_id)}/changes/{number - 1:012}-*"
-                    window.problem, window.lacks_files = f"{missing} is missing", True
-                elif skips_revisions:
-                    lost = f"{window.last_revision + 1} to {after}"
-                    window.problem = f"revisions {lost} were compacted before they could be archived"
-                elif damaged and (name := self.segments[stop].name) in damaged:
-                    window.problem, window.lacks_files = f"{name} can't be used", True
-                if window.problem:
-                    break
-                if later is not None and stop == later[0]:
-                    # The rest is the later window's.  So is the end's time, even if the clock was ahead.
-                    _, rest, end_ms = later
-                    stop += len(rest.segments)
-                    window.last_revision = rest.last_revision
-                    window.problem, window.lacks_files = rest.problem, rest.lacks_files
-                    break
-                window.last_revision, end_ms = max(window.last_revision, last), max(end_ms, time_ms)
-                stop, former = stop + 1, number
-            window.segments, window.last_time_ms = self.segments[start:stop], max(snapshot.time_ms, end_ms)
-            if window.segments:
-                later = start, window, end_ms
-            yield window
+    def _run(self, snapshot: Snapshot, start: int, later: _Run | None, damaged: Collection[str]) -> _Run:
+        """Follow the segments after a snapshot, up to a break or to the run of a later snapshot."""
+        revision, end_ms = snapshot.revision, 0
+        highest = max(snapshot.segment, self.segments[start - 1].number if start else 0)
+        for index, (number, after, last, time_ms) in enumerate(self.segments[start:].spans(), start):
+            problem, lacks_files = "", True
+            if number > highest + 1 and (after > revision or index > start):
+                problem = f"{folder_of(self.segments.cluster_id)}/changes/{number - 1:012}-* is missing"
+            elif after > revision:
+                problem = f"revisions {revision + 1} to {after} were compacted before they could be archived"
+                lacks_files = False
+            elif damaged and (name := self.segments[index].name) in damaged:
+                problem = f"{name} can't be used"
+            if problem:
+                return _Run(start, index, revision, end_ms, problem, lacks_files)
+            if later is not None and index == later.start:
+                # Taking the later run's end also drops the times of a clock that was ahead before it.
+                return later._replace(start=start)
+            revision, end_ms, highest = max(revision, last), max(end_ms, time_ms), max(highest, number)
+        return _Run(start, len(self.segments), revision, end_ms)
 
-    def choose(self, point: Point, damaged: Collection[str] = ()) -> Window:
-        """Return the window with the newest snapshot from which the point can be restored.
-
-        Raises:
-            BackupError: There is none.  The message names the nearest point that can be restored.
-        """
-        if not self.snapshots:
-            raise BackupError("there is no backup at this place")
-        latest = max(self.snapshots[-1].revision, max((span[2] for span in self.segments.spans()), default=0))
-        is_latest = point == Point()
-        #: Distance from the point, revision, time, and what is in between.
-        ends: list[tuple[int, int, int, str]] = []
-        for window in self.windows(damaged):
-            if window.has(point) and not (is_latest and (window.problem or window.last_revision < latest)):
-                return window
-            for revision, time_ms, problem in (
-                (window.last_revision, window.last_time_ms, window.problem),
-                (window.snapshot.revision, window.snapshot.time_ms, ""),
-            ):
-                wanted = latest if point.revision is None else point.revision
-                distance = revision - wanted if point.time_ms is None else time_ms - point.time_ms
-                ends.append((abs(distance), revision, time_ms, problem))
-        if not ends:
-            raise BackupError(f"cannot restore {point}, nor any other point")
-        _, revision, time_ms, problem = min(ends, key=lambda end: end[0])
-        raise BackupError(
-            f"cannot restore {point}: {problem or 'it is outside of what the archive covers'};"
-            f" the nearest point that can be restored is revision {revision} at {time_text(time_ms)}"
+    def _window(self, snapshot: Snapshot, run: _Run) -> Window:
+        segments, first_ms = self.segments[run.start : run.stop], snapshot.time_ms
+        before_ms = self.segments[run.start - 1].time_ms if run.start else 0
+        if segments and first_ms + PRECISION_MS < before_ms <= segments[0].time_ms:
+            first_ms = segments[0].time_ms  # the snapshot's clock was behind
+        window = Window(
+            snapshot,
+            segments,
+            run.problem,
+            run.lacks_files,
+            run.last_revision,
+            last_time_ms=max(first_ms, run.last_time_ms),
+            first_time_ms=first_ms,
+            generation=self.generation,
         )
+        window.holes = list(self._holes_in(window)) if segments else []
+        if unfinished := window.hole_at(window.last_time_ms):
+            window.last_time_ms = unfinished.from_ms
+        return window
+
+    def _holes_in(self, window: Window) -> Iterator[Hole]:
+        first, last = window.segments[0].number, window.segments[-1].number
+        for hole in self._holes:
+            if not first <= hole.segment <= last:
+                continue
+            from_ms = max(hole.from_ms, window.first_time_ms)
+            if isinstance(hole, ClockHole):
+                earlier = (ms for number, _, _, ms in window.segments.spans() if number < hole.segment)
+                from_ms = max(from_ms, max(earlier, default=0))
+            if from_ms < hole.to_ms and hole.to_revision >= window.snapshot.revision:
+                revision = max(hole.from_revision, window.snapshot.revision)
+                yield hole._replace(from_ms=from_ms, from_revision=revision)
+
+
+def _strays(segments: Segments, claims: list[Claim]) -> list[int]:
+    """Return the indexes of the segments whose number a claim gives to another file that exists."""
+    rivals: dict[int, dict[int, int]] = {claim.segment: {} for claim in claims}
+    for index, (number, _, _, _) in enumerate(segments.spans()):
+        if number in rivals:
+            rivals[number][index] = digest_in(segments[index].name)
+    winners = {}
+    for claim in claims:
+        if claim.digest in rivals[claim.segment].values():
+            winners[claim.segment] = claim.digest
+            if claim.segment - 1 in winners:
+                winners[claim.segment - 1] = claim.former_digest
+    return sorted(
+        index
+        for number, winner in winners.items()
+        for index, each in rivals[number].items()
+        if each != winner
+    )
+
+
+def _refusal(point: Point, windows: list[Window], latest: int) -> BackupError:
+    ends = [_End(each.last_revision, each.last_time_ms, each.problem) for each in windows]
+    ends += [_End(each.snapshot.revision, each.first_time_ms) for each in windows]
+    if not ends:
+        return BackupError(f"cannot restore {point}, nor any other point")
+    for window in windows:
+        if point.time_ms is not None and (hole := window.hole_at(point.time_ms)):
+            return HoleError(point, hole)
+
+    def distance(end: _End) -> int:
+        if point.time_ms is not None:
+            return end.time_ms - point.time_ms
+        return end.revision - (point.revision or latest)
+
+    ends.sort(key=lambda end: abs(distance(end)))
+    nearest = ends[0]
+    text = (
+        f"cannot restore {point}: {nearest.problem or 'it is outside of what the archive covers'};"
+        f" the nearest point that can be restored is revision {nearest.revision}"
+        f" at {time_text(nearest.time_ms)}"
+    )
+    if other := next((end for end in ends if distance(end) * distance(nearest) < 0), None):
+        side = "after" if distance(other) > 0 else "before"
+        text += f", and the nearest {side} it is revision {other.revision} at {time_text(other.time_ms)}"
+    return BackupError(text)

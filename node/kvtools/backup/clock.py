@@ -1,9 +1,11 @@
-"""What an archive does when the clock is set back."""
+"""How exact an archive's times are, and what it does when the clock is set back."""
 
 from typing import Final
 
-__all__ = ["is_ahead", "steady"]
+__all__ = ["PRECISION_MS", "end_of_second", "is_ahead", "steady"]
 
+#: A cluster records the second of each revision.
+PRECISION_MS: Final = 1000
 #: Up to this much, the archive's time stands still until the clock has caught up.  After a larger step, the
 #: clock is taken to be right.  Otherwise one wrong date would spoil all times, and stop the schedule.
 _MAX_STEP_MS: Final = 600_000
@@ -17,3 +19,8 @@ def is_ahead(time_ms: int, now_ms: int) -> bool:
 def steady(now_ms: int, former_ms: int) -> int:
     """Return the time to record after ``former_ms``."""
     return now_ms if is_ahead(former_ms, now_ms) else max(now_ms, former_ms)
+
+
+def end_of_second(stamp_ms: int) -> int:
+    """Return the time by which all changes with this stamp were made."""
+    return (stamp_ms // PRECISION_MS + 1) * PRECISION_MS

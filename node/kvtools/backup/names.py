@@ -4,9 +4,10 @@ import re
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Final, NamedTuple, overload
 
-__all__ = ["FORMAT_VERSION", "Segment", "Segments", "Snapshot", "folder_of", "parse_snapshot"]
+__all__ = ["FORMAT_VERSION", "Segment", "Segments", "Snapshot", "digest_in", "folder_of", "parse_snapshot"]
 
 FORMAT_VERSION: Final = 1
 
@@ -18,12 +19,18 @@ _SEGMENT: Final = re.compile(
     r"[^/]+/changes/(\d{12})-([1-9]\d{0,18})-([1-9]\d{0,18})-(\d{13})-([0-9a-f]{8})-([0-9a-f]{32})\.zst(\.age)?",
     re.A,
 )
-#: Number, after, last, time, fingerprint, digest, whether it is encrypted, size.  It sorts like a `Segment`.
+#: After, number, last, time, fingerprint, digest, whether it is encrypted, size.  The revision comes first
+#: in the order, because two writers of version 0.2.0 may have given one number to different revisions.
 _PACKED: Final = struct.Struct(">QQQQI16s?Q")
 
 
 def folder_of(cluster_id: int) -> str:
     return f"v{FORMAT_VERSION}-{cluster_id:016x}"
+
+
+def digest_in(name: str) -> int:
+    """Return the digest in the name of a segment or a manifest."""
+    return int(name.rpartition("-")[2].partition(".")[0], 16)
 
 
 class Snapshot(NamedTuple):
@@ -77,8 +84,18 @@ class Segments(Sequence[Segment]):
         """Return the bytes for a file, or None if it is not a segment."""
         if not (found := _SEGMENT.fullmatch(name)):
             return None
-        numbers = map(int, found.groups()[:4])
+        numbers = map(int, found.group(2, 1, 3, 4))
         return _PACKED.pack(*numbers, int(found[5], 16), bytes.fromhex(found[6]), found[7], size_bytes)
+
+    @classmethod
+    def join(cls, cluster_id: int, packed: list[bytes]) -> "Segments":
+        """Sort what `pack` has returned, and put it together."""
+        packed.sort()
+        # `bytes.join` would need 80 more bytes for each segment.
+        joined = bytearray()
+        for segment in packed:
+            joined += segment
+        return cls(cluster_id, memoryview(joined))
 
     def __len__(self) -> int:
         return len(self.packed) // _PACKED.size
@@ -92,10 +109,11 @@ class Segments(Sequence[Segment]):
         if isinstance(at, range):
             assert at.step == _PACKED.size
             return Segments(self.cluster_id, memoryview(self.packed)[at.start : at.stop])
-        *numbers, digest, is_encrypted, size_bytes = _PACKED.unpack_from(self.packed, at)
+        after, number, *rest, digest, is_encrypted, size_bytes = _PACKED.unpack_from(self.packed, at)
+        numbers = number, after, *rest
         name = f"{Segment(*numbers).stem(self.cluster_id)}-{digest.hex()}.zst{'.age' * is_encrypted}"
         return Segment._make((*numbers, name, size_bytes))
 
     def spans(self) -> Iterator[tuple[int, int, int, int]]:
         """Yield ``number``, ``after``, ``last`` and ``time_ms``, which is much faster than making names."""
-        return (fields[:4] for fields in _PACKED.iter_unpack(self.packed))
+        return map(itemgetter(1, 0, 2, 3), _PACKED.iter_unpack(self.packed))

@@ -4,46 +4,54 @@ import logging
 import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from hashlib import sha256
-from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvclient.output.printer import RestoredSnapshot
-from kvnode.backup.changes import Change, Kind, decode_changes
+from kvnode.backup.changes import Change, decode_changes
 from kvnode.backup.replay import Replay
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.errors import SnapshotError
 
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Point, Window, time_text
+from kvtools.backup.cut import Cut
+from kvtools.backup.notes import Hole
+from kvtools.backup.users import MAX_DOUBT_MS
+from kvtools.backup.window import HoleError
 from kvtools.changes.errors import BackupError, DamagedFileError
-from kvtools.changes.threads import map_ahead, read_ahead
+from kvtools.changes.threads import read_ahead
 from kvtools.offline import SnapshotFileError, restore_snapshot
 from kvtools.stores import WrongKeyError
 
-__all__ = ["Restored", "replayed", "restore_directory", "restore_file"]
+__all__ = ["Restored", "replay_of", "replayed", "restore_directory", "restore_file"]
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
 _READ_BYTES: Final = 1 << 20
-#: A running archiver records its progress much more often, even if nothing is written.
-_PAUSE_MS: Final = 60_000
 
 
 class Restored(NamedTuple):
     """The point that was restored."""
 
     revision: int
-    #: When that revision was archived.
+    #: When that revision was made, or when the snapshot that has it was taken.
     time_ms: int
 
 
 def restore_file(
-    archive: Archive, point: Point, path: Path, *, scratch: Path | None = None, on_progress: Progress = None
+    archive: Archive,
+    point: Point,
+    path: Path,
+    *,
+    catalog: Catalog | None = None,
+    scratch: Path | None = None,
+    on_progress: Progress = None,
 ) -> Restored:
     """Write a point as an ordinary snapshot file, completely or not at all.
 
@@ -57,7 +65,15 @@ def restore_file(
         _write_file(replay.pieces(), path)
         return Restored(replay.revision, replay.time_ms or window.snapshot.time_ms)
 
-    return replayed(archive, point, write, scratch=scratch or path.parent, on_progress=on_progress)
+    return replayed(
+        archive,
+        point,
+        write,
+        needs_users=True,
+        catalog=catalog,
+        scratch=scratch or path.parent,
+        on_progress=on_progress,
+    )
 
 
 def restore_directory(
@@ -65,6 +81,7 @@ def restore_directory(
     point: Point,
     data_dir: Path,
     *,
+    catalog: Catalog | None = None,
     scratch: Path | None = None,
     on_progress: Progress = None,
     **member: Any,
@@ -86,7 +103,9 @@ def restore_directory(
 
     # Not /tmp, which is often small or in memory.
     scratch = scratch or next(parent for parent in data_dir.absolute().parents if parent.is_dir())
-    return replayed(archive, point, write, scratch=scratch, on_progress=on_progress)
+    return replayed(
+        archive, point, write, needs_users=True, catalog=catalog, scratch=scratch, on_progress=on_progress
+    )
 
 
 def replayed(
@@ -97,83 +116,80 @@ def replayed(
     catalog: Catalog | None = None,
     scratch: Path | None = None,
     on_progress: Progress = None,
+    needs_users: bool = False,
 ) -> T:
-    """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it."""
-    may_list, catalog = catalog is None, catalog or archive.catalog()
-    if not catalog.snapshots:
-        raise BackupError(f"there is no backup at {archive.store}")
+    """Return what ``use`` makes of the state at a point.  If a file is damaged, try to do without it.
+
+    With ``needs_users``, this warns or refuses if the users of the point are unknown.
+    """
+    catalog = catalog or archive.catalog_for(point)
+    files = archive.generation(catalog.generation)
     damaged: dict[str, str] = {}
     has_tried_key = False
     while True:
         try:
             window = catalog.choose(point, damaged)
         except BackupError as error:
+            if not damaged:
+                raise
             raise BackupError("; ".join([*list(damaged.values())[:1], str(error)])) from None
         try:
-            result = _replay(archive, window, point, use, scratch, on_progress)
+            cut = Cut(files, window, point, catalog.unclaimed)
+            with replay_of(files, window, cut, scratch, on_progress) as replay:
+                if needs_users and (doubt := cut.settle_users(replay)):
+                    _report_unknown_users(point, doubt, replay.revision)
+                result = use(replay, window)
         except DamagedFileError as error:
             # Retention may have replaced the snapshot meanwhile.
-            if may_list and window.snapshot not in (listed := archive.catalog()).snapshots:
+            listed = archive.catalog_for(Point(generation=catalog.generation))
+            if window.snapshot not in listed.snapshots:
                 catalog = listed
             else:
                 damaged[error.name] = str(error)
             if isinstance(error.__cause__, WrongKeyError) and not has_tried_key:
-                # Or the error would name a nearest point that this key can't restore either.
+                # Try the key on all snapshots, so that the error suggests only a point that it opens.
                 has_tried_key = True
                 for snapshot in catalog.snapshots:
-                    if problem := archive.problem_of(snapshot, tries_key=True):
+                    if problem := files.problem_of(snapshot, tries_key=True):
                         damaged.setdefault(snapshot.name, problem)
         except SnapshotError as error:
             damaged[window.snapshot.name] = str(error)
         else:
             for problem in damaged.values():
-                logger.warning("%s; an older snapshot was used", problem)
+                logger.warning("%s; the restore has done without it", problem)
             return result
 
 
-def _replay(
-    archive: Archive,
-    window: Window,
-    point: Point,
-    use: Callable[[Replay, Window], T],
-    scratch: Path | None,
-    on_progress: Progress,
-) -> T:
-    def is_wanted(change: Change) -> bool:
-        is_too_high = point.revision is not None and change.revision > point.revision
-        return not is_too_high and (point.time_ms is None or change.time_ms <= point.time_ms)
-
+@contextmanager
+def replay_of(
+    files: Archive, window: Window, cut: Cut, scratch: Path | None, on_progress: Progress = None
+) -> Iterator[Replay]:
+    """Replay a window of the generation ``files`` up to the cut."""
     # The replay reads the changes twice, so they are downloaded first.
     with tempfile.TemporaryFile(dir=scratch) as spool:
-        segments, seen_ms = window.segments_to(point), window.snapshot.time_ms
-        downloads = map_ahead(archive.stored_segment, segments, lambda segment: segment.size_bytes)
-        for segment, stored in zip(segments, downloads, strict=True):
-            for change in archive.changes(segment, stored):
-                spool.write(change.encode())
-                _warn_of_pause(point, seen_ms, change)
-                seen_ms = max(seen_ms, change.time_ms)
+        spool.writelines(change.encode() for change in cut.changes())
 
         def changes() -> Iterator[Change]:
             spool.seek(0)
-            return takewhile(is_wanted, decode_changes(iter(partial(spool.read, _READ_BYTES), b"")))
+            return decode_changes(iter(partial(spool.read, _READ_BYTES), b""))
 
-        name = archive.store.url(window.snapshot.name)
-        pieces = read_ahead(archive.snapshot(window.snapshot, on_progress))
-        return use(Replay(name, pieces, changes, origin=window.snapshot.name), window)
+        pieces = read_ahead(files.snapshot(window.snapshot, on_progress))
+        yield Replay(files.store.url(window.snapshot.name), pieces, changes, origin=window.snapshot.name)
 
 
-def _warn_of_pause(point: Point, seen_ms: int, change: Change) -> None:
-    """Warn if the archiver was away at the wanted time, and found writes when it came back."""
-    if point.time_ms is None or change.kind not in (Kind.EVENTS, Kind.LEASES):
-        return
-    if seen_ms + _PAUSE_MS < point.time_ms < change.time_ms:
-        logger.warning(
-            "nothing was archived from %s to %s, so writes of that period are left out even if they came"
-            " before %s; restore by revision to get them",
-            time_text(seen_ms),
-            time_text(change.time_ms),
-            point,
+def _report_unknown_users(point: Point, period: Hole, revision: int) -> None:
+    if point.time_ms is not None and period.to_ms - period.from_ms > MAX_DOUBT_MS:
+        reason = (
+            f"the users of that time were not archived (revision {revision} has its keys, with earlier users)"
         )
+        raise HoleError(point, period, reason)
+    logger.warning(
+        "users or roles changed between %s and %s, and those of %s are unknown; it gets the earlier ones,"
+        " so check them before clients connect",
+        time_text(period.from_ms),
+        time_text(period.to_ms),
+        point,
+    )
 
 
 def _write_file(pieces: Iterable[bytes], path: Path) -> None:

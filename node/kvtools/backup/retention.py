@@ -1,9 +1,12 @@
 """Decides which files of an archive are no longer needed."""
 
+from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
+from itertools import accumulate
 
 from kvtools.backup.catalog import Catalog, Snapshot
 from kvtools.backup.clock import is_ahead
+from kvtools.backup.notes import Claim, Hole, Note, Origin, name_of
 
 __all__ = ["Retention", "files_before"]
 
@@ -24,18 +27,40 @@ class Retention:
         snapshots, positions = catalog.snapshots, []
         if self.count is not None:
             positions.append(len(snapshots) - max(self.count, 1))
-        if self.days is not None:
-            # The first moment of the period needs the last snapshot before it.
-            first_ms = now_ms - self.days * _DAY_MS
-            recent = (each.time_ms > first_ms and not is_ahead(each.time_ms, now_ms) for each in snapshots)
-            positions.append([*recent, True].index(True) - 1)
+        if self.days is not None and snapshots:
+            positions.append(_first_needed([each.time_ms for each in snapshots], now_ms, self.days * _DAY_MS))
         return snapshots[max(min(positions), 0)] if snapshots and positions else None
 
 
 def files_before(catalog: Catalog, kept: Snapshot) -> list[str]:
     """Return the files that neither this snapshot nor a later one needs, manifests first."""
-    unneeded = len(catalog.segments) - len(catalog.since(kept).segments)
+    rest = catalog.since(kept).segments
+    first = rest[0].number if rest else 0
+    # The last claim and the last origin before the kept files still hold for them.
+    notes: list[Note] = [
+        *[each for each in catalog.notes(Claim) if each.segment < first][:-1],
+        *[each for each in catalog.notes(Origin) if each.revision <= kept.revision][:-1],
+        *(each for each in catalog.notes(Hole) if each.segment < first),
+    ]
     return [
         *(each.name for each in (*catalog.snapshots, *catalog.snapshot_data) if each[:2] < kept[:2]),
-        *(segment.name for segment in catalog.segments[:unneeded]),
+        *(segment.name for segment in catalog.strays if segment.number < first),
+        *(segment.name for segment in catalog.segments[: len(catalog.segments) - len(rest)]),
+        *(name_of(rest.cluster_id, note) for note in notes),
     ]
+
+
+def _first_needed(times_ms: list[int], now_ms: int, period_ms: float) -> int:
+    """Return the index of the last snapshot before the period.  Any of the times may be wrong."""
+    present_ms = [now_ms, *times_ms[-2:]]
+    # A time in the future counts as the next snapshot's, and one that goes back as the former snapshot's.
+    for index in reversed(range(len(times_ms) - 1)):
+        if is_ahead(times_ms[index], max(present_ms)):
+            times_ms[index] = times_ms[index + 1]
+    times_ms = list(accumulate(times_ms, max))
+    # The period ends at the snapshot before the newest, so it takes two runs to let a backup expire.
+    index = max(bisect_right(times_ms, min(present_ms) - period_ms) - 1, 0)
+    if index + 1 < len(times_ms) and times_ms[index + 1] - times_ms[index] > 2 * period_ms:
+        # The clock may have jumped.  What was kept then stays until a whole period has passed since.
+        index = max(bisect_right(times_ms, times_ms[index] - period_ms) - 1, 0)
+    return bisect_left(times_ms, times_ms[index])

@@ -2,14 +2,19 @@
 
 import asyncio
 import zlib
+from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
-from kvnode.backup.changes import Change, Kind
+from kvnode.backup.changes import Change, Kind, decode_records
+from kvnode.backup.replay import auth_state
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Segment
+from kvtools.backup.claims import Guard
 from kvtools.backup.clock import steady
+from kvtools.backup.holes import merged
+from kvtools.backup.notes import Hole, UsersHole
 from kvtools.changes.threads import in_thread
 
 __all__ = ["SegmentWriter"]
@@ -18,58 +23,97 @@ __all__ = ["SegmentWriter"]
 _FULL_BYTES: Final = 8 << 20
 #: What Python needs for a change besides its bytes.
 _CHANGE_BYTES: Final = 48
-#: An idle cluster gets an empty segment this often, which extends the times that can be restored.
-_IDLE_MS: Final = 60_000
+
+
+class _Upload(NamedTuple):
+    segment: Segment
+    data: bytes
+    holes: list[Hole]
+    progress_ms: int
+    auth_revision: int
 
 
 class SegmentWriter:
     """Continues the archive after the segment ``last``.  One task adds, and another one flushes."""
 
-    def __init__(self, archive: Archive, cluster_id: int, last: Segment) -> None:
-        self._archive, self._cluster_id = archive, cluster_id
+    def __init__(
+        self,
+        archive: Archive,
+        cluster_id: int,
+        last: Segment,
+        *,
+        guard: Guard | None = None,
+        idle_s: float = 60,
+    ) -> None:
+        self._archive, self.cluster_id, self._guard, self._idle_s = archive, cluster_id, guard, idle_s
         #: The segment that is being filled.
         self.open = last._replace(number=last.number + 1, after=last.last)
         #: The last segment that is in the store.
         self.stored = last
+        #: The time of the last poll that is in the store.
+        self.complete_ms = self._progress_ms = last.time_ms
+        #: The number of the last stored segment with a hole, or 0.
+        self.hole_number = 0
+        self._holes: list[Hole] = []
+        self._users_holes: list[Hole] = []
+        self._auth_revision = 0
         self._changes: list[bytes] = []
         self._size_bytes = 0
         self._has_news = False
-        #: The segment whose upload has not succeeded yet, with its file's content.
-        self._upload: tuple[Segment, bytes] | None = None
+        #: The segment whose upload has not succeeded yet.
+        self._upload: _Upload | None = None
         self.is_full = asyncio.Event()
         self._is_empty = asyncio.Event()
         self._is_empty.set()
 
-    async def add(self, change: Change) -> None:
-        """Add a change.  Wait if the store is too slow."""
+    async def add(self, change: Change, holes: Sequence[Hole] = ()) -> None:
+        """Add a change, and the holes before it.  Wait if the store is too slow."""
         if self.is_full.is_set():
             await self._is_empty.wait()
         number, after, _, time_ms, fingerprint, _, _ = self.open
+        idle_ms = abs(change.time_ms - self.stored.time_ms)
         if change.time_ms < time_ms:  # the clock was set back
             change = change._replace(time_ms=steady(change.time_ms, time_ms))
         if change.kind is Kind.EVENTS:
             fingerprint = zlib.crc32(change.data)
+        elif change.kind is Kind.USERS:
+            self._auth_revision = auth_state(decode_records(change.data))[0]
+        elif change.kind is Kind.PROGRESS:
+            self._progress_ms = change.time_ms
+        for hole in holes:
+            known = self._users_holes if isinstance(hole, UsersHole) else self._holes
+            known[:] = merged([*known, hole._replace(segment=number)])
         self.open = Segment(number, after, change.revision, change.time_ms, fingerprint)
-        idle_ms = abs(change.time_ms - self.stored.time_ms)
-        self._has_news |= change.kind is not Kind.PROGRESS or idle_ms >= _IDLE_MS
+        self._has_news |= (
+            change.kind is not Kind.PROGRESS or bool(change.data) or idle_ms >= 1000 * self._idle_s
+        )
         self._changes.append(change.encode())
         self._size_bytes += len(self._changes[-1]) + _CHANGE_BYTES
         self._is_empty.clear()
         if self._size_bytes >= _FULL_BYTES:
             self.is_full.set()
 
-    async def skip_to(self, revision: int) -> None:
-        """Go on after a gap.  It must be between two segments."""
+    def finish(self) -> None:
+        """Have the next flush upload everything, even if it only says that nothing was written."""
         self._has_news = bool(self._changes)
+
+    async def skip_to(self, revision: int, time_ms: int = 0) -> None:
+        """Go on after a gap.  It must be between two segments."""
+        self.finish()
         await self._is_empty.wait()
-        self.open = self.open._replace(after=revision, last=revision, fingerprint=0)
+        self.open = self.open._replace(
+            after=revision, last=revision, time_ms=time_ms or self.open.time_ms, fingerprint=0
+        )
 
     async def flush(self) -> None:
         """Upload what was added.  After a StoreError, the next call repeats the same upload."""
         await self._send()
         if self._has_news:
-            name, data = self._archive.pack_segment(self._cluster_id, self.open, self._changes)
-            self._upload = self.open._replace(name=name), data
+            name, data = self._archive.pack_segment(self.cluster_id, self.open, self._changes)
+            holes, self._holes, self._users_holes = self._holes + self._users_holes, [], []
+            self._upload = _Upload(
+                self.open._replace(name=name), data, holes, self._progress_ms, self._auth_revision
+            )
             self.open = self.open._replace(number=self.open.number + 1, after=self.open.last)
             self._changes, self._size_bytes, self._has_news = [], 0, False
             self.is_full.clear()
@@ -77,7 +121,12 @@ class SegmentWriter:
             await self._send()
 
     async def _send(self) -> None:
-        if self._upload is not None:
-            segment, data = self._upload
-            await in_thread(partial(self._archive.store.put, segment.name, data))
-            self.stored, self._upload = segment, None
+        if (upload := self._upload) is None:
+            return
+        if self._guard is not None:
+            await self._guard.admit(upload.segment, upload.auth_revision)
+        for hole in upload.holes:
+            await in_thread(partial(self._archive.put_note, self.cluster_id, hole))
+            self.hole_number = hole.segment
+        await in_thread(partial(self._archive.store.put, upload.segment.name, upload.data))
+        self.stored, self.complete_ms, self._upload = upload.segment, upload.progress_ms, None

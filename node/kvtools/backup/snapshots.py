@@ -3,40 +3,54 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import Final
 
 from kvclient.client import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.maintenance import SnapshotChunk
+from kvclient.pinned import pinned
 from kvnode.backup.changes import Hash
 from kvnode.storage.errors import SnapshotError
 from kvnode.storage.snapshots import SnapshotReader
 
 from kvtools.backup.archive import Archive, Progress
-from kvtools.backup.catalog import Snapshot
-from kvtools.backup.clock import steady
-from kvtools.backup.history import check_history, fingerprint_at
+from kvtools.backup.catalog import Catalog, Snapshot
+from kvtools.backup.clock import PRECISION_MS, steady
+from kvtools.backup.cluster_clock import ClusterClock
+from kvtools.backup.generations import Witness, join
+from kvtools.backup.notes import Origin
+from kvtools.changes.continuity import HASH_TIMEOUT_S, fingerprint_at, mark_of
 from kvtools.changes.errors import BackupError, ForeignArchiveError
-from kvtools.changes.reader import current, now_ms
+from kvtools.changes.reader import current
 from kvtools.changes.threads import in_thread
 
 __all__ = ["ask_hash", "take_snapshot"]
 
 _PIECE_BYTES: Final = 1 << 20
-#: For a hash, the member reads all its data.
-_HASH_TIMEOUT_S: Final = 3600.0
 
 
-async def take_snapshot(client: Client, archive: Archive, on_progress: Progress = None) -> Snapshot:
+async def take_snapshot(
+    client: Client,
+    archive: Archive,
+    on_progress: Progress = None,
+    *,
+    scratch: Path | None = None,
+    witness: Witness | None = None,
+) -> Snapshot:
     """Add a snapshot to the archive, with the hash that the member has at its revision.
 
     Raises:
         BackupError, KvClientError, StoreError: The archive has no new snapshot.
     """
-    before = await current(client)
-    catalog = await in_thread(lambda: archive.catalog(before.cluster_id))
-    await check_history(client, archive, catalog)
-    revision = (await current(client)).revision
+    async with pinned(client) as one:
+        catalog = await join(one, archive, scratch, witness)
+        return await _save(one, archive.generation(catalog.generation), catalog, on_progress)
+
+
+async def _save(client: Client, archive: Archive, catalog: Catalog, on_progress: Progress) -> Snapshot:
+    await (clock := ClusterClock()).adjust(client)
+    asked_ms, before = clock.now_ms(), await current(client)
     number = max((each.number for each in (*catalog.snapshots, *catalog.snapshot_data)), default=0) + 1
     former_ms = max((each.time_ms for each in catalog.snapshots[-1:]), default=0)
     async with aclosing(client.maintenance.snapshot()) as chunks:
@@ -46,9 +60,11 @@ async def take_snapshot(client: Client, archive: Archive, on_progress: Progress 
         except SnapshotError:
             raise ForeignArchiveError(f"{first.endpoint} is not kvcluster, so it can't be archived") from None
         header = reader.header
-        if header is None or header.cluster_id != before.cluster_id or header.revision < revision:
+        if header is None or header.cluster_id != before.cluster_id or header.revision < before.revision:
             raise BackupError(f"the snapshot of {first.endpoint} is behind the cluster; try again")
-        snapshot = Snapshot(header.revision, number, catalog.last_number, steady(now_ms(), former_ms))
+        # The snapshot may have waited for a process that was frozen.
+        time_ms = min(clock.now_ms(), asked_ms + PRECISION_MS)
+        snapshot = Snapshot(header.revision, number, catalog.last_number, steady(time_ms, former_ms))
         queue: asyncio.Queue[bytes | Exception] = asyncio.Queue(4)
         loop = asyncio.get_running_loop()
 
@@ -59,7 +75,7 @@ async def take_snapshot(client: Client, archive: Archive, on_progress: Progress 
                 yield piece
 
         # The hash is asked for at once, before a compaction passes the revision.
-        hashing = asyncio.create_task(_identify(client, first.endpoint, header.revision))
+        hashing = asyncio.create_task(_identify(client, archive, header.revision))
         feeding = asyncio.create_task(_feed(first, chunks, queue, on_progress))
         try:
             manifest = await in_thread(
@@ -82,18 +98,22 @@ async def take_snapshot(client: Client, archive: Archive, on_progress: Progress 
 async def ask_hash(client: Client, endpoint: str | None, revision: int) -> Hash | None:
     """Return the cluster's hash at a revision, or None if that is compacted."""
     try:
-        answer = await client.maintenance.hash_kv(endpoint, revision=revision, timeout_s=_HASH_TIMEOUT_S)
+        answer = await client.maintenance.hash_kv(endpoint, revision=revision, timeout_s=HASH_TIMEOUT_S)
     except CompactedError:
         return None
     return Hash(revision, answer.compact_revision, answer.hash)
 
 
-async def _identify(client: Client, endpoint: str, revision: int) -> tuple[Hash | None, int]:
-    """Return the hash and the fingerprint of a revision.  A snapshot is worth having without the second."""
-    found, fingerprint = await ask_hash(client, endpoint, revision), 0
-    with suppress(BackupError, KvClientError):
-        fingerprint = await fingerprint_at(client, revision)
-    return found, fingerprint
+async def _identify(client: Client, archive: Archive, revision: int) -> tuple[Hash | None, int]:
+    """Note a revision's origin, and return its hash and its fingerprint."""
+    found, mark = await ask_hash(client, None, revision), await mark_of(client, revision)
+    origin = Origin(revision, mark.auth_revision, mark.history_id, mark.term_id)
+    await in_thread(lambda: archive.put_note(mark.cluster_id, origin))
+    # If the connection still stands, the writer of any later history will find the note.
+    await current(client)
+    with suppress(BackupError, KvClientError):  # a snapshot is worth having without a fingerprint
+        return found, mark.fingerprint or await fingerprint_at(client, revision)
+    return found, 0
 
 
 async def _feed(

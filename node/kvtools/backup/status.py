@@ -1,5 +1,6 @@
 """What an archiver is told to do, and how it is doing."""
 
+import asyncio
 import logging
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -7,10 +8,13 @@ from typing import Final
 
 from kvclient.errors import KvClientError
 
+from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Snapshot
+from kvtools.backup.cluster_clock import ClusterClock
 from kvtools.backup.retention import Retention
 from kvtools.backup.schedule import Schedule
 from kvtools.changes.errors import BackupError
+from kvtools.changes.threads import in_thread
 from kvtools.stores import StoreError
 
 __all__ = ["FAILURES", "Settings", "Status"]
@@ -38,10 +42,15 @@ class Settings:
     #: Time between the hashes that proofs compare with.
     hash_interval_s: float = 3600.0
 
+    @property
+    def idle_s(self) -> float:
+        """Time between the empty segments of an idle cluster, which extend the times that can be restored."""
+        return max(self.interval_s, min(5 * self.interval_s, 60))
+
 
 @dataclass(slots=True)
 class Status:
-    """How an archiver is doing.  Times are since 1970; 0 means never."""
+    """How an archiver is doing.  Times are since 1970, by ``clock``; 0 means never."""
 
     snapshot: Snapshot | None = None
     #: The archive doesn't record proofs.  A caller that does may set this before the archiver runs.
@@ -57,6 +66,30 @@ class Status:
     gaps: int = 0
     #: The last error of each job that is failing.
     errors: dict[str, str] = field(default_factory=dict)
+    clock: ClusterClock = field(default_factory=ClusterClock)
+    _listing: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False, compare=False)
+
+    @property
+    def generation(self) -> int:
+        return self.catalog.generation if self.catalog else 0
+
+    async def refresh(self, archive: Archive) -> Catalog:
+        """List the archive again."""
+        async with self._listing:  # or a slow listing could replace a newer one
+            self.show(catalog := await in_thread(archive.catalog))
+        return catalog
+
+    def show(self, catalog: Catalog) -> None:
+        if self.generation not in (0, catalog.generation):
+            self.revision = self.stored_ms = self.complete_ms = self.proven_ms = 0
+        self.catalog, self.snapshot = catalog, max(catalog.snapshots, default=None)
+
+    def show_end(self, catalog: Catalog) -> None:
+        """Show a listing, and take from it how far the changes are archived."""
+        self.show(catalog)
+        if newest := next(catalog.windows(), None):
+            self.revision = newest.last_revision
+            self.stored_ms = self.complete_ms = newest.last_time_ms
 
     def note_failure(self, job: str, error: Exception) -> None:
         if job not in self.errors:

@@ -9,7 +9,6 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog
 from kvtools.backup.status import FAILURES, Settings, Status
 from kvtools.backup.verify import prove
-from kvtools.changes.reader import now_ms
 from kvtools.changes.threads import in_thread, wait_for_event
 
 __all__ = ["Upkeep"]
@@ -46,7 +45,7 @@ class Upkeep:
                 if "proof" in status.errors:
                     wait_s = 0 if is_new else retry_at_s - time.monotonic()
                 elif settings.proof_schedule is not None:
-                    wait_s = settings.proof_schedule.wait_s(status.proven_ms, now_ms())
+                    wait_s = settings.proof_schedule.wait_s(status.proven_ms, self._status.clock.now_ms())
                 elif is_unproven:
                     wait_s = 0
             if wait_s <= 0:
@@ -71,16 +70,19 @@ class Upkeep:
     async def _prove(self) -> Catalog:
         """Prove what retention will keep, or one damaged file would prevent all deletions, also its own."""
         catalog = await in_thread(self._archive.catalog)
-        kept = self._settings.retention.oldest_kept(catalog, now_ms())
+        kept = self._settings.retention.oldest_kept(catalog, self._status.clock.now_ms())
         rest = catalog if kept is None else catalog.since(kept)
-        proof = await in_thread(lambda: prove(self._archive, catalog=rest, scratch=self._settings.scratch))
-        self._status.proven_ms = now_ms()
+        scratch, proven_ms = self._settings.scratch, self._status.proven_ms
+        proof = await in_thread(
+            lambda: prove(self._archive, catalog=rest, scratch=scratch, since_ms=proven_ms)
+        )
+        self._status.proven_ms = self._status.clock.now_ms()
         logger.info("restored revision %d, and its hash is the cluster's", proof.restored_revision)
         return catalog
 
     async def _prune(self, proven: Catalog | None) -> None:
         if deleted := await in_thread(
-            lambda: self._archive.prune(self._settings.retention, now_ms(), proven)
+            lambda: self._archive.prune(self._settings.retention, self._status.clock.now_ms(), proven)
         ):
             logger.info("deleted %d old files", len(deleted))
-            self._status.catalog = await in_thread(self._archive.catalog)
+            await self._status.refresh(self._archive)

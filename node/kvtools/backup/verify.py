@@ -1,7 +1,10 @@
 """Proves that an archive can be restored.  All calls block."""
 
+import random
 import shutil
 import tempfile
+from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -14,15 +17,23 @@ from kvnode.storage.errors import SnapshotError, StorageError
 
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Point, Segment, Snapshot, Window
-from kvtools.backup.restoring import replayed
+from kvtools.backup.cut import Cut
+from kvtools.backup.digests import Digests, digests_of
+from kvtools.backup.names import digest_in
+from kvtools.backup.notes import Damage
+from kvtools.backup.restoring import replay_of, replayed
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import map_ahead
 from kvtools.offline import SnapshotFileError, hash_of
+from kvtools.stores import StoreError, WrongKeyError
 
 __all__ = ["Proof", "prove", "remove_leftovers"]
 
 #: The memory that reading a snapshot from a bucket may need.
 _SNAPSHOT_BYTES: Final = 8 << 20
+#: How many of the files that earlier proofs have read a routine proof reads again.
+_SAMPLED_SNAPSHOTS: Final = 1
+_SAMPLED_SEGMENTS: Final = 100
 _PREFIX: Final = "kvcluster-proof-"
 
 
@@ -42,23 +53,37 @@ def prove(
     catalog: Catalog | None = None,
     scratch: Path | None = None,
     on_progress: Progress = None,
+    since_ms: int | None = None,
 ) -> Proof:
-    """Check every file, restore the latest state, and compare it with the cluster's last recorded hash.
+    """Check the files, restore the latest state, and compare it with the cluster's last recorded hash.
 
     Args:
-        catalog: The files to prove; by default all.
+        catalog: The files to prove; by default the newest generation.
         scratch: A directory with room for twice the data.
+        since_ms: For a routine proof, the time of the last one, or 0.  It reads only a sample of the files
+            that are older than that and than the last two snapshots.
     Raises:
         BackupError: The proof has failed.
         StoreError: The store can't be reached.
     """
     catalog = catalog or archive.catalog()
-    files = _check_files(archive, catalog)
+    generation = archive.generation(catalog.generation)
+    if not catalog.snapshots:
+        raise BackupError(f"there is no backup at {generation.store}")
+    recent = catalog if since_ms is None else _recent(catalog, since_ms)
+    sample = _sample(catalog, recent)
+    files = len(sample) + len(recent.snapshots) + len(recent.segments)
+    damaged = _damaged(generation, chain(sample, recent.snapshots, recent.segments))
+    for name in damaged if since_ms is not None else ():
+        with suppress(StoreError):
+            generation.put_note(catalog.segments.cluster_id, Damage(digest_in(name)))
+    _report_damage(catalog, damaged)
+    _check_history(generation, recent, scratch)
     with tempfile.TemporaryDirectory(prefix=_PREFIX, dir=scratch) as name:
         directory = Path(name)
 
         def restore_and_hash(replay: Replay, window: Window) -> tuple[Proof, int]:
-            expected = replay.hash or archive.manifest(window.snapshot).hash
+            expected = replay.hash or generation.manifest(window.snapshot).hash
             if expected is None:
                 raise BackupError("the latest snapshot has no hash to compare with; take another backup")
             # The hash depends on the compaction mark.  The result still has all records that it covers.
@@ -96,7 +121,56 @@ def remove_leftovers(scratch: Path) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def _check_files(archive: Archive, catalog: Catalog) -> int:
+def _recent(catalog: Catalog, since_ms: int) -> Catalog:
+    older = [each for each in catalog.snapshots[:-1] if not since_ms or each.time_ms <= since_ms]
+    return catalog.since(older[-1]) if older else catalog
+
+
+def _sample(catalog: Catalog, recent: Catalog) -> set[Snapshot | Segment]:
+    """Return some of the files before the recent ones, and those that seem to be damaged."""
+    snapshots = catalog.snapshots[: -len(recent.snapshots)]
+    segments = catalog.segments[: len(catalog.segments) - len(recent.segments)]
+    suspects = {each.digest for each in catalog.notes(Damage)} | set(map(digest_in, catalog.without_data))
+    old = chain[Snapshot | Segment](snapshots, segments) if suspects else ()
+    return {
+        *random.sample(snapshots, min(len(snapshots), _SAMPLED_SNAPSHOTS)),
+        *random.sample(segments, min(len(segments), _SAMPLED_SEGMENTS)),
+        *(each for each in old if digest_in(each.name) in suspects),
+    }
+
+
+def _check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> None:
+    """Check that the changes fit their snapshot, and lead to the keys of the next one."""
+    joined = f"{archive.store} joins two histories"
+    if len(catalog.history_ids) > 1:
+        raise BackupError(f"{joined}: {' and '.join(f'{each:016x}' for each in sorted(catalog.history_ids))}")
+    later_revision, later_digest = None, None
+    for window in catalog.windows() if catalog.segments else ():
+        revision = min(window.last_revision, later_revision or window.last_revision)
+        if found := _digests(archive, window, revision, scratch):
+            if found.misfit:
+                raise BackupError(f"{joined}: revision {found.misfit} doesn't fit the keys before it")
+            if revision == later_revision and later_digest not in (None, found.result):
+                raise BackupError(
+                    f"{joined}: the changes up to revision {revision} don't lead to its snapshot"
+                )
+        later_revision, later_digest = window.snapshot.revision, found.snapshot if found else None
+
+
+def _digests(archive: Archive, window: Window, revision: int, scratch: Path | None) -> Digests | None:
+    """Return None if the window has a former key, or retention has just deleted it."""
+    try:
+        with replay_of(archive, window, Cut(archive, window, Point(revision), 0), scratch) as replay:
+            return digests_of(replay, window)
+    except SnapshotError as error:
+        raise BackupError(str(error)) from error
+    except DamagedFileError as error:
+        if isinstance(error.__cause__, WrongKeyError) or not archive.store.exists(window.snapshot.name):
+            return None
+        raise
+
+
+def _damaged(archive: Archive, files: Iterable[Snapshot | Segment]) -> dict[str, str]:
     def damage_of(file: Snapshot | Segment) -> tuple[str, str]:
         try:
             archive.check(file)
@@ -108,9 +182,12 @@ def _check_files(archive: Archive, catalog: Catalog) -> int:
     def size_of(file: Snapshot | Segment) -> int:
         return file.size_bytes if isinstance(file, Segment) else _SNAPSHOT_BYTES
 
-    files = chain[Snapshot | Segment](catalog.snapshots, catalog.segments)
-    damaged = {name: text for name, text in map_ahead(damage_of, files, size_of) if text}
-    problems = [*damaged.values(), *sorted({each.problem for each in catalog.windows() if each.lacks_files})]
+    return {name: text for name, text in map_ahead(damage_of, files, size_of) if text}
+
+
+def _report_damage(catalog: Catalog, damaged: dict[str, str]) -> None:
+    lost = {each.problem for each in catalog.windows() if each.lacks_files}
+    problems = [*damaged.values(), *sorted(lost)]
     if problems:
         try:
             latest = f"the latest state, revision {catalog.choose(Point(), damaged).last_revision}, is intact"
@@ -118,4 +195,3 @@ def _check_files(archive: Archive, catalog: Catalog) -> int:
             latest = str(error)
         more = [f"{len(problems) - 3} more files are damaged"] if len(problems) > 3 else []
         raise BackupError("; ".join([*problems[:3], *more, latest]))
-    return len(catalog.snapshots) + len(catalog.segments)

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from kvtools.backup.archive import Archive
 
 __all__ = [
+    "GENERATION",
     "SCRATCH",
     "logging_to_stderr",
     "opened_archive",
@@ -30,6 +31,11 @@ __all__ = [
 
 Command = Callable[..., None]
 
+GENERATION = click.option(
+    "--generation",
+    type=click.IntRange(min=1),
+    help="Which history to use, if the cluster has had several.  `backup list` shows them.",
+)
 SCRATCH = click.option(
     "--scratch-dir",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -97,13 +103,16 @@ def with_point(command: Command) -> Command:
         type=TIME,
         help="The time to go back to: 14:02, 10m or 2026-12-24T14:02:00Z.  Without a zone, it is local.",
     )
+    @GENERATION
     @wraps(command)
-    def choosing(*arguments: Any, revision: int | None, moment: int | None, **rest: Any) -> None:
+    def choosing(
+        *arguments: Any, revision: int | None, moment: int | None, generation: int | None, **rest: Any
+    ) -> None:
         from kvtools.backup.catalog import Point
 
         if revision is not None and moment is not None:
             raise click.UsageError("give either --revision or --time")
-        command(*arguments, Point(revision, moment), **rest)
+        command(*arguments, Point(revision, moment, generation), **rest)
 
     return choosing
 

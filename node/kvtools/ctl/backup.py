@@ -3,7 +3,9 @@
 import asyncio
 import logging
 import signal
+import time
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,15 +13,23 @@ import click
 from kvclient.client import Client
 
 from kvtools.ctl.app import LazyGroup
-from kvtools.ctl.archive_options import SCRATCH, logging_to_stderr, print_result, with_archive, with_point
+from kvtools.ctl.archive_options import (
+    GENERATION,
+    SCRATCH,
+    logging_to_stderr,
+    print_result,
+    with_archive,
+    with_point,
+)
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
 from kvtools.ctl.snapshot import restore as restore_snapshot
-from kvtools.ctl.values import DURATION, TIME
+from kvtools.ctl.values import DURATION
 
 if TYPE_CHECKING:
     from kvtools.backup.archive import Archive
-    from kvtools.backup.catalog import Point
+    from kvtools.backup.catalog import Catalog, Point, Window
+    from kvtools.backup.restoring import Restored
 
 __all__ = ["backup"]
 
@@ -47,7 +57,9 @@ backup = LazyGroup(
 @click.option(
     "--keep-days", type=click.IntRange(min=1), help="Keep what is needed to go back this many days."
 )
-@click.option("--verify", is_flag=True, help="Verify the archive after each snapshot.")
+@click.option(
+    "--verify", is_flag=True, help="After each snapshot, verify the new files and a sample of old ones."
+)
 @click.option(
     "--interval", type=DURATION, default="4s", show_default=True, help="Time between uploads of changes."
 )
@@ -122,54 +134,57 @@ def run(
 @with_archive
 def list_(archive: "Archive") -> None:
     """Show the snapshots at URL, and the revisions and times that can be restored from each."""
-    from kvtools.backup.catalog import time_text
-
-    catalog = archive.catalog()
-    if not catalog.snapshots:
-        raise CommandFailedError(f"there is no backup at {archive.store}")
-    lost = catalog.without_data
-    for name in lost:
-        click.echo(f"Warning: the snapshot of {archive.store.url(name)} is missing", err=True)
-    if len(lost) == len(catalog.snapshots):
+    catalogs = _generations(archive)
+    lines, windows = [f"Backups of cluster {catalogs[-1].cluster_id:x}"], []
+    for catalog in catalogs:
+        files, lost = archive.generation(catalog.generation), catalog.without_data
+        for name in lost:
+            click.echo(f"Warning: the snapshot of {files.store.url(name)} is missing", err=True)
+        if catalogs[-1].generation > 1:
+            lines.append(f"Generation {catalog.generation}: {files.reason()}".strip())
+        for window in map(_fields_of, reversed(list(catalog.windows(lost)))):
+            windows.append(window)
+            line = "{first_time} to {last_time}  revisions {first_revision} to {last_revision}"
+            lines.append((line + "  (then {problem})" * bool(window["problem"])).format_map(window))
+            lines += map("  hole from {from} to {to}: restore it by revision".format_map, window["holes"])
+    if not windows:
         raise CommandFailedError(f"nothing at {archive.store} can be restored")
-    lines, windows = [f"Backups of cluster {catalog.cluster_id:x}"], []
-    for each in reversed(list(catalog.windows(lost))):
-        first, last = time_text(each.snapshot.time_ms), time_text(each.last_time_ms)
-        problem = f"  (then {each.problem})" if each.problem else ""
-        lines.append(
-            f"{first} to {last}  revisions {each.snapshot.revision} to {each.last_revision}{problem}"
-        )
-        windows.append(
-            {
-                "first_revision": each.snapshot.revision,
-                "last_revision": each.last_revision,
-                "first_time": first,
-                "last_time": last,
-                "problem": each.problem,
-            }
-        )
-    print_result("\n".join(lines), cluster_id=catalog.cluster_id, windows=windows)
+    print_result("\n".join(lines), cluster_id=catalogs[-1].cluster_id, windows=windows)
 
 
 @backup.command("verify")
 @with_archive
+@GENERATION
 @SCRATCH
-def verify_(archive: "Archive", scratch_dir: Path | None) -> None:
+def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None) -> None:
     """Check every file at URL, restore the latest state, and compare its hash with the cluster's.
 
-    This needs no cluster, because the archive has the cluster's hashes.
+    This needs no cluster, because the archive has the cluster's hashes.  It verifies each generation.
     """
+    from kvtools.backup.catalog import Point
     from kvtools.backup.verify import prove
 
-    with progress("snapshot") as report:
-        files, revision, found = prove(archive, scratch=scratch_dir, on_progress=report)
+    catalogs = [archive.catalog_for(Point(generation=generation))] if generation else _generations(archive)
+    lines, total = [], 0
+    for catalog in catalogs:
+        with progress("snapshot") as report:
+            files, revision, found = prove(archive, catalog=catalog, scratch=scratch_dir, on_progress=report)
+        total += files
+        lines.append(
+            f"Generation {catalog.generation}: "
+            * (catalogs[-1].generation > 1)
+            + f"Checked {files} files and restored revision {revision}."
+            f" At revision {found.revision}, the hash is the cluster's: {found.value}"
+            + ". The archive has no hash of the later revisions"
+            * (found.revision < revision)
+        )
     print_result(
-        f"Checked {files} files and restored revision {revision}."
-        f" At revision {found.revision}, the hash is the cluster's: {found.value}",
-        files=files,
+        "\n".join(lines),
+        files=total,
         revision=revision,
         hash=found.value,
         hash_revision=found.revision,
+        generation=catalog.generation,
     )
 
 
@@ -214,14 +229,20 @@ def restore(
         snapshot_file and member["bump_revision"]
     ):
         raise click.UsageError("--bump-revision and --mark-compacted need each other, and --data-dir")
+    catalog = archive.catalog_for(point)
     if snapshot_file is not None:
         if not snapshot_file.parent.is_dir():
             raise CommandFailedError(f"the directory {snapshot_file.parent} does not exist")
         with progress("snapshot") as report:
-            found = restore_file(archive, point, snapshot_file, scratch=scratch_dir, on_progress=report)
+            found = restore_file(
+                archive, point, snapshot_file, catalog=catalog, scratch=scratch_dir, on_progress=report
+            )
         at = time_text(found.time_ms)
         print_result(
-            f"Restored revision {found.revision} of {at} to {snapshot_file}", revision=found.revision, time=at
+            f"Restored revision {found.revision} of {at} to {snapshot_file}\n{_age_of(found, catalog)}",
+            revision=found.revision,
+            time=at,
+            generation=catalog.generation,
         )
         return
     assert data_dir is not None
@@ -230,7 +251,7 @@ def restore(
     try:
         with progress("snapshot") as report:
             found, made = restore_directory(
-                archive, point, data_dir, scratch=scratch_dir, on_progress=report, **member
+                archive, point, data_dir, catalog=catalog, scratch=scratch_dir, on_progress=report, **member
             )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -238,8 +259,44 @@ def restore(
         raise CommandFailedError(str(error)) from None
     session().printer().snapshot_restored(made)
     if session().is_plain:
-        click.echo(f"Restored revision {found.revision} of {time_text(found.time_ms)}")
+        click.echo(
+            f"Restored revision {found.revision} of {time_text(found.time_ms)}\n{_age_of(found, catalog)}"
+        )
 
 
-def _parse_time(text: str) -> int:
-    return TIME.convert(text, None, None)
+def _generations(archive: "Archive") -> list["Catalog"]:
+    catalogs = archive.catalogs()
+    if not (usable := [each for each in catalogs if each.snapshots]):
+        raise CommandFailedError(f"there is no backup at {archive.store}")
+    if not catalogs[-1].snapshots:
+        click.echo(f"Warning: the newest generation, {catalogs[-1].generation}, has no backup yet", err=True)
+    return usable
+
+
+def _fields_of(window: "Window") -> dict[str, Any]:
+    from kvtools.backup.catalog import time_text
+    from kvtools.backup.holes import merged
+
+    return {
+        "first_revision": window.snapshot.revision,
+        "last_revision": window.last_revision,
+        "first_time": time_text(window.first_time_ms),
+        "last_time": time_text(window.last_time_ms),
+        "problem": window.problem,
+        "generation": window.generation,
+        "holes": [
+            {"from": time_text(each.from_ms), "to": time_text(each.to_ms)} for each in merged(window.holes)
+        ],
+    }
+
+
+def _age_of(found: "Restored", catalog: "Catalog") -> str:
+    def ago(time_ms: int) -> str:
+        age_s = round(time.time() - time_ms / 1000)
+        return f"{timedelta(seconds=abs(age_s))} {'ago' if age_s >= 0 else 'ahead of this clock'}"
+
+    end = next(catalog.windows())
+    return (
+        f"That was {ago(found.time_ms)}. Generation {catalog.generation} of the archive ends"
+        f" {ago(end.last_time_ms)}, at revision {end.last_revision}."
+    )

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
-from itertools import islice, pairwise
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -22,9 +22,9 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Catalog
 from kvtools.backup.verify import remove_leftovers
-from kvtools.changes.errors import ForeignArchiveError
+from kvtools.changes.errors import BackupError
 from kvtools.changes.reader import current, now_ms
-from kvtools.changes.threads import in_thread
+from kvtools.changes.threads import in_thread, until_one_fails
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
@@ -57,7 +57,7 @@ def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsCon
 class ArchiverService:
     """Backs up one cluster into the folder ``target``.
 
-    If the cluster loses writes that the archive has, it goes on in ``target-2``, then ``target-3``.
+    Version 0.2.0 had no generations, and went on in ``target-2``, ``target-3``. The last one is continued.
     """
 
     def __init__(
@@ -101,41 +101,31 @@ class ArchiverService:
         if (scratch := self._settings.scratch) is not None:
             # The volume outlives a killed container, and may have room for only one proof.
             await in_thread(partial(remove_leftovers, scratch))
-        number = 1
         while True:
             try:
-                number = await self._prepare(number)
-            except (KvClientError, StoreError, AgentError) as error:
+                self._location = await self._prepare()
+                await self._run_archiver()
+            except (KvClientError, StoreError, AgentError, BackupError) as error:
                 if not self._start_error:
                     logger.warning("start failed: %s", error)
-                self._start_error = str(error)
-                await asyncio.sleep(_RETRY_S)
-                continue
-            self._start_error, self._location = "", self._folder(number)
-            archive = Archive(open_store(self._location, self._options), self._key)
-            archiver = self._archiver = Archiver(self._client, archive, self._settings)
-            archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
-            requests = asyncio.create_task(self._follow_requests(archiver))
-            try:
-                await archiver.run()
-            except ForeignArchiveError as error:
-                number, self._archiver = number + 1, None
-                logger.warning("%s; going on in %s", error, self._folder(number))
-                await asyncio.sleep(_RETRY_S)
-            finally:
-                requests.cancel()
+                self._start_error, self._archiver = str(error), None
+            await asyncio.sleep(_RETRY_S)
 
-    def _folder(self, number: int) -> str:
-        return self._target if number == 1 else f"{self._target}-{number}"
+    async def _run_archiver(self) -> None:
+        archive = Archive(open_store(self._location, self._options), self._key)
+        archiver = self._archiver = Archiver(self._client, archive, self._settings)
+        archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
+        await until_one_fails(archiver.run(), self._follow_requests(archiver))
 
-    async def _prepare(self, number: int) -> int:
-        """Check that the right cluster answers, and return the number of the last folder in use."""
+    async def _prepare(self) -> str:
+        """Check that the right cluster answers, and return the last folder in use."""
         if (found := (await current(self._client)).cluster_id) != self._cluster_id:
             raise AgentError(f"cluster {found:x} answers instead of cluster {self._cluster_id:x}")
         parent, _, name = self._target.rpartition("/")
+        number = 1
         while await in_thread(partial(open_store(parent, self._options).list, f"{name}-{number + 1}")):
             number += 1
-        return number
+        return self._target if number == 1 else f"{self._target}-{number}"
 
     async def _follow_requests(self, archiver: Archiver) -> None:
         while True:
@@ -147,8 +137,10 @@ class ArchiverService:
                     self._request = request
 
     def _errors(self) -> dict[str, str]:
-        errors = dict(self._archiver.status.errors) if self._archiver else {}
-        return errors | ({"start": self._start_error} if self._start_error else {})
+        if self._archiver is not None and self._archiver.status.catalog is not None:
+            self._start_error = ""
+        errors = self._archiver.status.errors if self._archiver else {}
+        return ({"start": self._start_error} if self._start_error else {}) | errors
 
     async def _watch_errors(self) -> None:
         while True:
@@ -181,11 +173,13 @@ class ArchiverService:
                 latest_revision=max(found.latest_revision, status.revision if is_joined else 0),
                 due_ms=self._settings.schedule.due_ms(newest.time_ms),
             )
+        lag_ms = status.clock.now_ms() - found.latest_ms if found.snapshots else now_ms() - self._started_ms
         return replace(
             found,
+            generation=catalog.generation,
             location=self._location,
             proven_ms=status.proven_ms,
-            lag_ms=max(0, now_ms() - (status.complete_ms or self._started_ms)) if is_continuous else 0,
+            lag_ms=max(0, lag_ms) if is_continuous else 0,
             request=self._request if found.snapshots else "",
             errors=errors,
         )
@@ -195,16 +189,14 @@ def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:
     windows = list(catalog.windows())[::-1]
     if not windows:
         return ArchiverReport()
-    gaps = [
-        [older.last_time_ms, newer.snapshot.time_ms]
-        for older, newer in pairwise(windows)
-        if is_continuous
-        and older.last_time_ms < newer.snapshot.time_ms
-        and (older.problem or not older.segments)
-    ]
+    newest = windows[-1]
+    gaps = [list(gap) for gap in catalog.gaps() if is_continuous and gap[1] <= newest.last_time_ms]
+    if len(windows) > 1 and not (newest.segments or windows[-2].problem) and windows[-2].segments:
+        # The segment that leads to the newest snapshot is on its way.
+        gaps = [gap for gap in gaps if gap[0] != windows[-2].last_time_ms]
     return ArchiverReport(
         snapshots=len(windows),
-        earliest_ms=windows[0].snapshot.time_ms,
+        earliest_ms=windows[0].first_time_ms,
         earliest_revision=windows[0].snapshot.revision,
         latest_ms=windows[-1].last_time_ms,
         latest_revision=windows[-1].last_revision,

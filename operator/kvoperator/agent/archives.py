@@ -1,58 +1,67 @@
 """Finds the archive to restore from. Each cluster that ever had a name has a folder below that name."""
 
 from collections import defaultdict
-from contextlib import suppress
+from dataclasses import replace
 
 from kvtools.backup.archive import Archive
-from kvtools.backup.catalog import Catalog, Point, time_text
-from kvtools.changes.errors import BackupError
-from kvtools.stores import Key, StoreOptions, open_store
+from kvtools.backup.catalog import Catalog, Point
+from kvtools.backup.choice import catalogs_of, folder_of_generation, generation_in
+from kvtools.stores import Entry, Key, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
 
 __all__ = ["find_archive"]
 
 
-def find_archive(location: str, point: Point, options: StoreOptions, key: Key | None) -> Archive:
-    """Return the archive in the folder, or the only one in its subfolders that can be meant.
+def find_archive(
+    location: str, point: Point, options: StoreOptions, key: Key | None
+) -> tuple[Archive, Catalog]:
+    """Return the only archive and generation that can be meant, in the folder or in its subfolders.
 
     Don't take the newest of several: after a loss, that may belong to a cluster which came back empty.
 
     Raises:
         AgentError: there is none, or several.
     """
+    parent, _, last = location.rstrip("/").rpartition("/")
+    if generation := generation_in(last):
+        location = parent
     store = open_store(location, options)
-    names = [entry.name for entry in store.list()]
-    if Catalog(names).snapshots:
-        return Archive(store, key)
-    inner: dict[str, list[str]] = defaultdict(list)
-    for name in names:
-        folder, _, rest = name.partition("/")
-        inner[folder].append(rest)
-    found = {folder: one for folder, files in inner.items() if (one := Catalog(files)).snapshots}
+    found = {
+        _path(folder, one, catalogs): (folder, one)
+        for folder, catalogs in _archives(store.list()).items()
+        for one in catalogs
+        if one.snapshots and generation in (None, one.generation)
+    }
     if not found:
+        where = store.url(last if generation else "")
         raise AgentError(
-            f"there is no backup in {store}. Set archive.folder to NAMESPACE/NAME of the cluster that made it"
+            f"there is no backup in {where}. Set archive.folder to NAMESPACE/NAME of the cluster that made it"
         )
-    fitting = list(found)
-    if len(found) > 1 and point.time_ms is not None:
-        fitting = [folder for folder, one in found.items() if _has(one, point)]
+    fitting = list(found.values())
+    is_one_cluster = len({folder for folder, _ in fitting}) == 1
+    if len(found) > 1 and (point.time_ms is not None or is_one_cluster):
+        fitting = [(folder, one) for folder, one in fitting if one.has(point)]
     if len(fitting) == 1:
-        return Archive(open_store(f"{location}/{fitting[0]}", options), key)
-    newest_first = sorted(found.items(), key=lambda one: -one[1].snapshots[-1].time_ms)
+        folder, catalog = fitting[0]
+        return Archive(open_store(f"{location}/{folder}", options) if folder else store, key), catalog
+    newest_first = sorted(found, key=lambda path: -found[path][1].snapshots[-1].time_ms)
     problem = "Add one to archive.folder" if fitting else f"None of them has {point}"
-    choices = "; ".join(f"{folder} {_extent(one)}" for folder, one in newest_first)
-    raise AgentError(f"{store} has the backups of {len(found)} clusters. {problem}: {choices}")
+    choices = "; ".join(f"{path} ({found[path][1].extent})" for path in newest_first)
+    raise AgentError(f"{store} has the backups of {len(found)} histories. {problem}: {choices}")
 
 
-def _has(catalog: Catalog, point: Point) -> bool:
-    with suppress(BackupError):
-        catalog.choose(point)
-        return True
-    return False
+def _archives(files: list[Entry]) -> dict[str, list[Catalog]]:
+    """Return the generations in the folder itself, or else those in each subfolder."""
+    catalogs = catalogs_of(files)
+    if any(one.snapshots for one in catalogs):
+        return {"": catalogs}
+    inner: dict[str, list[Entry]] = defaultdict(list)
+    for file in files:
+        folder, _, rest = file.name.partition("/")
+        inner[folder].append(replace(file, name=rest))
+    return {folder: catalogs_of(inside) for folder, inside in inner.items()}
 
 
-def _extent(catalog: Catalog) -> str:
-    last = next(catalog.windows())
-    first_time, last_time = time_text(catalog.snapshots[0].time_ms), time_text(last.last_time_ms)
-    return f"({first_time} to {last_time}, revision {last.last_revision})"
+def _path(folder: str, catalog: Catalog, catalogs: list[Catalog]) -> str:
+    return f"{folder}/{folder_of_generation(catalog.generation)}".lstrip("/") if len(catalogs) > 1 else folder

@@ -124,12 +124,14 @@ def restore_archive(
     from kvtools.backup.restoring import restore_directory
 
     def restore(staging: Path) -> dict[str, object]:
-        archive = find_archive(location, point, options, arguments.key)
+        archive, catalog = find_archive(location, point, options, arguments.key)
         found, restored = restore_directory(
-            archive, point, staging, scratch=staging.parent, **arguments.of_member()
+            archive, point, staging, catalog=catalog, scratch=staging.parent, **arguments.of_member()
         )
         return {
             "archive": str(archive.store),
+            "generation": catalog.generation,
+            "archiveEnd": time_text(next(catalog.windows()).last_time_ms),
             "time": time_text(found.time_ms),
             "revision": restored.revision,
             "clusterID": f"{restored.cluster_id:x}",

@@ -13,6 +13,7 @@ from kvoperator.manifests.agent import (
     agent_container,
     agent_pod,
     agent_resources,
+    claim_labels,
     secret_env,
     storage_of,
 )
@@ -75,12 +76,12 @@ class Archiver:
 
     def stateful_set(self, *, replicas: int, secrets_hash: str, last_proof: str) -> Manifest:
         """The operator replaces the pod when its hash changes. A new ``last_proof`` doesn't change it."""
-        labels = {**self.backup.labels, **self._labels()}
+        pod = self._pod()
+        labels = {**self.backup.labels, **self._labels(), **claim_labels(pod)}
         annotations = {
             "kubectl.kubernetes.io/default-container": ARCHIVER_CONTAINER,
             **self.backup.annotations,
         }
-        pod = self._pod()
         annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
         if last_proof:
             annotations[ANNOTATION_LAST_PROOF] = last_proof
@@ -171,6 +172,8 @@ class Archiver:
             pull_policy=spec.image.pull_policy,
             resources={key: dict(one) for key, one in self.backup.resources.items()} or self._resources(),
         )
+        # Members that stop together with it take writes for some seconds more.
+        container["lifecycle"] = {"preStop": {"exec": {"command": ["sleep", "4"]}}}
         container["ports"] = [{"name": "report", "containerPort": ARCHIVER_PORT, "protocol": "TCP"}]
         container["livenessProbe"] = {
             "httpGet": {"path": "/", "port": "report", "scheme": "HTTP"},

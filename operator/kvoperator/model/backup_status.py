@@ -13,6 +13,8 @@ class ArchiverReport:
 
     location: str = ""
     """The archive's folder. It is empty, and so is all but ``errors``, until the archive has been listed."""
+    generation: int = 1
+    """The other fields describe this generation of the archive."""
     snapshots: int = 0
     snapshot_ms: int = 0
     snapshot_revision: int = 0

@@ -1,5 +1,6 @@
 """backup: takes a backup now. kvctl's subcommands of the same name work too."""
 
+from contextlib import suppress
 from typing import Final
 
 import click
@@ -10,8 +11,10 @@ from kvtools.ctl.backup import backup as of_kvctl
 from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
+from kvoperator.model.consent import ALLOW_SNAPSHOTS, consent_for_snapshot
+from kvoperator.model.reading import SpecError
 from kvoperator.plugin.cluster import Cluster
-from kvoperator.plugin.kubectl import SNAPSHOTS, Json, at
+from kvoperator.plugin.kubectl import SNAPSHOTS, Json, KubectlError, at
 from kvoperator.plugin.lifecycle import new_token
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.places import with_place
@@ -42,11 +45,21 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, patienc
         return
     if cluster.spec.get("hibernated"):
         require_operator(cluster)
+    if place:
+        _allow(cluster, place)
     spec = {"target": place} if place else _last_settings(cluster)
     metadata = {"name": snapshot_name} if snapshot_name else {"generateName": f"{cluster.name}-"}
     manifest = {"apiVersion": names.API_VERSION, "kind": "KVSnapshot", "metadata": metadata}
     made = cluster.kubectl.create({**manifest, "spec": {**spec, "clusterRef": {"name": cluster.name}}})
     _await_snapshot(cluster, made["metadata"]["name"], patience)
+
+
+def _allow(cluster: Cluster, place: Json) -> None:
+    """Give the cluster's consent if the user may. Otherwise the KVSnapshot's status says what is missing."""
+    with suppress(SpecError, KubectlError):
+        if missing := consent_for_snapshot(cluster.live, {"target": place}):
+            cluster.annotate(ALLOW_SNAPSHOTS, missing.value)
+            note(f"{cluster} now allows snapshots with {', '.join(missing.entries)}.")
 
 
 def _last_settings(cluster: Cluster) -> Json:

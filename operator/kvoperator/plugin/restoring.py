@@ -5,11 +5,13 @@ from typing import Final
 
 import click
 import yaml
-from kvtools.ctl.backup import _parse_time
+from kvtools.ctl.archive_options import GENERATION
 from kvtools.ctl.session import CommandFailedError
+from kvtools.ctl.values import TIME
 
 from kvoperator.model import names
 from kvoperator.model.auth import root_secret_name
+from kvoperator.model.status import from_timestamp
 from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, at
@@ -36,10 +38,11 @@ _FAILURES: Final = frozenset(
 @click.option(
     "--time",
     "moment",
-    metavar="TIME",
+    type=TIME,
     help="Restore this time from the archive, such as 14:02 (local time) or 2026-12-24T14:02:00Z.",
 )
 @click.option("--revision", type=click.IntRange(min=1), help="Restore this revision from the archive.")
+@GENERATION
 @with_place("--from", "For a cluster that is gone, the target that its spec.backup had")
 @click.option("--folder", metavar="NAMESPACE/CLUSTER", help="With --from: whose archive to restore.")
 @click.option(
@@ -52,8 +55,9 @@ _FAILURES: Final = frozenset(
 def restore(
     new: str,
     snapshot: str | None,
-    moment: str | None,
+    moment: int | None,
     revision: int | None,
+    generation: int | None,
     place: Json | None,
     folder: str | None,
     bump_revision: int | None,
@@ -73,7 +77,7 @@ def restore(
         raise click.UsageError("--from and --folder need each other")
     point: Json = {"revision": revision} if revision else {}
     if moment is not None:
-        in_utc = datetime.fromtimestamp(_parse_time(moment) / 1000, UTC)
+        in_utc = datetime.fromtimestamp(moment / 1000, UTC)
         point["time"] = in_utc.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     session = plugin_session()
     kubectl = session.kubectl
@@ -92,6 +96,12 @@ def restore(
         source, what = _of_snapshot(session, snapshot)
     else:
         source, what = session.cluster, _latest(session.cluster, point)
+    if generation:
+        if "archive" not in what:
+            raise click.UsageError("--generation needs an archive, and this restores a KVSnapshot")
+        what["archive"]["folder"] += f"/generation-{generation}"
+    if source and "archive" in what and not place:
+        _check_window(source.status("backup") or {}, moment, revision, generation)
     if bump_revision:
         what["bumpRevision"] = bump_revision
     spec = {**_settings(source), "bootstrap": {"restore": what}}
@@ -149,6 +159,28 @@ def _latest(source: Cluster, point: Json) -> Json:
     raise CommandFailedError(
         f"{source} has no spec.backup and no KVSnapshot that has succeeded. Name one with --snapshot"
     )
+
+
+def _check_window(shown: Json, moment: int | None, revision: int | None, generation: int | None) -> None:
+    """Say what the status knows about the point, before anything is created."""
+    newest = shown.get("generation", 1)
+    if generation not in (None, newest):
+        return
+    if moment is None and revision is None:
+        if generation is None and newest > 1:
+            raise CommandFailedError(
+                f"the cluster has had {newest} histories, so its latest state is ambiguous. Choose one with "
+                f"--generation; {newest} is the present one. "
+                f"To see all: kubectl kv backup list {shown.get('location')}"
+            )
+        if "latestTime" in shown:
+            note(f"The archive was last seen to end at {shown['latestTime']}.")
+    for gap in shown.get("gaps", ()):
+        # The ends are rounded outward, so the restore itself decides about their seconds.
+        if moment and from_timestamp(gap["from"]) + 1 <= moment / 1000 <= from_timestamp(gap["to"]) - 1:
+            raise CommandFailedError(
+                f"that time is in a gap of the archive. Restore {gap['from']}, {gap['to']} or a --revision"
+            )
 
 
 def _account(spec: Json) -> Json:

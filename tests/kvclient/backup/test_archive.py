@@ -24,7 +24,7 @@ from kvtest.archives import QUICK, archiving, caught_up, until
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtools.backup.archive import Archive
-from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.archiver import Archiver
 from kvtools.backup.catalog import Point
 from kvtools.backup.restoring import restore_file
 from kvtools.backup.retention import Retention
@@ -200,7 +200,7 @@ async def test_a_restored_member_has_passwords_and_leases_and_needs_its_own_arch
         member.kill()
 
 
-async def test_a_gap_retention_and_a_recreated_cluster(tmp_path: Path) -> None:
+async def test_a_gap_and_retention(tmp_path: Path) -> None:
     archive = Archive(open_store(str(tmp_path / "archive")))
     with ClusterProcesses(tmp_path) as cluster:
         async with Client(cluster.endpoints, timeout_s=60) as client:
@@ -233,23 +233,6 @@ async def test_a_gap_retention_and_a_recreated_cluster(tmp_path: Path) -> None:
             assert old.name in archive.prune(Retention(count=1), 0)
             assert all(map(archive.store.exists, foreign))
             assert prove(archive).restored_revision == 7
-
-            # The same flags give the same cluster ID.
-            cluster[0].kill()
-            cluster[0].wipe()
-            await asyncio.to_thread(cluster[0].restart)
-        async with Client(cluster.endpoints, timeout_s=60) as client:
-            with pytest.raises(ForeignArchiveError, match="recreated"):
-                await Archiver(client, archive, QUICK).run_once()
-            for _ in range(8):
-                await client.put("other")
-            with pytest.raises(ForeignArchiveError, match="recreated"):
-                await Archiver(client, archive, QUICK).run()
-            for name in [each.name for each in archive.catalog().segments]:
-                archive.store.delete(name)
-            for work in (Archiver.run, Archiver.run_once):  # the snapshot alone tells it too
-                with pytest.raises(ForeignArchiveError, match="has revision 5, which in"):
-                    await work(Archiver(client, archive, Settings()))
 
 
 async def test_a_dead_store_fills_a_bounded_buffer_and_loses_nothing(tmp_path: Path) -> None:

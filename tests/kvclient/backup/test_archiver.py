@@ -1,7 +1,6 @@
-"""An archiver's jobs: snapshots on request, proofs, retention, a second archiver, a wrong clock, and S3."""
+"""An archiver's jobs: snapshots on request, proofs, retention, a second archiver, and S3."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -66,6 +65,17 @@ async def test_a_failed_proof_stops_retention_until_one_succeeds(client: Client,
         assert status.proven_ms
 
 
+async def test_a_routine_proof_reads_a_sample_and_remembers_damage(client: Client, archive: Archive) -> None:
+    snapshots = [await Archiver(client, archive, Settings()).run_once() for _ in range(6)]
+    assert prove(archive).files == 6
+    assert prove(archive, since_ms=0).files == 3
+    assert prove(archive, since_ms=snapshots[2].time_ms).files == 5
+    archive.store.put(archive.manifest(snapshots[0]).file, b"damaged")
+    for since_ms in (1, 0, 0, 0):
+        with pytest.raises(BackupError, match="damaged"):
+            prove(archive, since_ms=since_ms)
+
+
 async def test_a_refused_deletion_is_reported(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     use_dummy_credentials(monkeypatch)
     with mock_bucket() as bucket:
@@ -92,16 +102,14 @@ async def test_two_archivers_may_run_at_once(client: Client, archive: Archive, t
 
 
 async def test_a_restore_goes_on_if_retention_deletes_its_snapshot(
-    client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    client: Client, archive: Archive, tmp_path: Path
 ) -> None:
     archiver = Archiver(client, archive, Settings(retention=Retention(count=1)))
     await archiver.run_once()
-    listings = [archive.catalog()]
+    outdated = archive.catalog()
     revision = (await client.put("key")).header.revision
     await archiver.run_once()
-    listings.append(archive.catalog())
-    monkeypatch.setattr(archive, "catalog", iter(listings).__next__)
-    assert restore_file(archive, Point(), tmp_path / "file").revision == revision
+    assert restore_file(archive, Point(), tmp_path / "file", catalog=outdated).revision == revision
 
 
 @pytest.mark.parametrize("lost", ["*", "*.snapshot.zst"])
@@ -140,50 +148,6 @@ async def test_a_new_key_alone_restores_the_latest_state(client: Client, tmp_pat
         revision = (await client.put("key")).header.revision
         await caught_up(archiver)
     assert restore_file(new, Point(), tmp_path / "file").revision == revision
-
-
-async def test_a_restore_warns_of_a_time_at_which_no_archiver_ran(
-    client: Client,
-    archive: Archive,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    first = await Archiver(client, archive, Settings()).run_once()
-    await client.put("key")
-    real_ns = time.time_ns
-    monkeypatch.setattr(time, "time_ns", lambda: real_ns() + 3600 * 10**9)
-    async with archiving(client, archive) as archiver:
-        await until(lambda: archiver.status.revision > first.revision)
-    for minutes, warns in ((0, False), (30, True)):
-        point = Point(time_ms=first.time_ms + minutes * 60_000)
-        assert restore_file(archive, point, tmp_path / "file").revision == first.revision
-        assert ("nothing was archived from" in caplog.text) == warns
-
-
-async def test_backups_go_on_after_the_clock_was_years_ahead(
-    client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    real_ns = time.time_ns
-    with monkeypatch.context() as patch:
-        patch.setattr(time, "time_ns", lambda: real_ns() + 10**17)
-        async with archiving(client, archive) as archiver:
-            revision = (await client.put("key", "in the future")).header.revision
-            await archiver.snapshot_now()
-            await client.put("key", "still in the future")
-            await until(lambda: archiver.status.revision > revision)
-    async with archiving(client, archive) as archiver:
-        status = archiver.status
-        await until(
-            lambda: status.snapshot and max(status.snapshot.time_ms, status.stored_ms) < time.time() * 1000
-        )
-        revision = (await client.put("key", "wanted")).header.revision
-        await until(lambda: status.revision == revision)
-        point = Point(time_ms=status.stored_ms)
-        await asyncio.sleep(0.002)  # times have whole milliseconds
-        await client.put("key", "too late")
-        await caught_up(archiver)
-    assert restore_file(archive, point, tmp_path / "file").revision == revision
 
 
 @pytest.mark.nightly

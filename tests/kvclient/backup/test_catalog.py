@@ -6,8 +6,10 @@ from datetime import datetime
 
 import pytest
 from kvtools.backup.catalog import Catalog, Point
+from kvtools.backup.notes import Claim, name_of
 from kvtools.backup.retention import Retention, files_before
 from kvtools.backup.schedule import Schedule
+from kvtools.backup.window import HoleError
 from kvtools.changes.errors import BackupError, ForeignArchiveError
 
 DAY_MS = 86_400_000
@@ -39,11 +41,11 @@ NAMES = [
     [
         (Retention(count=2), 5.5, 4),
         (Retention(count=9), 5.5, 1),
-        (Retention(days=2), 5.5, 3),
+        (Retention(days=2), 5.5, 2),
         (Retention(days=9), 5.5, 1),
-        (Retention(days=1), 99, 5),
+        (Retention(days=1), 99, 3),
         (Retention(count=4, days=1), 5.5, 2),
-        (Retention(count=1, days=2), 5.5, 3),
+        (Retention(count=1, days=2), 5.5, 2),
     ],
 )
 def test_retention_keeps_what_each_kept_time_needs(
@@ -73,8 +75,7 @@ def test_a_wrong_date_changes_neither_the_order_nor_the_window_nor_retention() -
         assert (catalog.choose(point).snapshot.number, len(catalog.choose(point).segments)) == (3, 1)
     with pytest.raises(BackupError, match="outside"):
         catalog.choose(Point(time_ms=4 * DAY_MS))
-    for retention in (Retention(count=1), Retention(days=1)):
-        assert [each.number for each in pruned(names, retention, 3 * DAY_MS).snapshots] == [3]
+    assert [each.number for each in pruned(names, Retention(count=1), 3 * DAY_MS).snapshots] == [3]
     assert Schedule("0 3 * * *").wait_s(wrong_ms, 3 * DAY_MS) == 0
 
 
@@ -95,6 +96,64 @@ def test_the_segments_of_two_archivers_make_one_window_also_after_retention() ->
             ends[writer] = number + 1, revision
         for window in pruned(names, Retention(count=2)).windows():
             assert (window.last_revision, window.problem) == (revision, "")
+
+
+@pytest.mark.parametrize(
+    ("days", "first_kept"),
+    [
+        pytest.param([100, 101, 102, 103, 104, 105], 101, id="right"),
+        pytest.param([100, 101, 102, 103, 108], 100, id="once a little ahead"),
+        pytest.param([100, 101, 102, 103, 999], 100, id="once far ahead"),
+        pytest.param([100, 101, 102, 103, 999, 1000, 1001], 100, id="stays ahead"),
+        pytest.param([100, 101, 102, 103, 1], 100, id="once behind"),
+        pytest.param([100, 101, 102, 103, 1, 2, 3], 100, id="stays behind"),
+        pytest.param([100, 1, 102, 103, 104], 100, id="was behind"),
+        pytest.param([100, 999, 102, 103, 104, 105, 106, 107], 103, id="was ahead"),
+        pytest.param([100, 110, 120, 130, 140], 110, id="rarer than the period"),
+    ],
+)
+def test_a_wrong_clock_lets_no_backup_expire(days: list[int], first_kept: int) -> None:
+    names = [snapshot(number, number, 0, day * DAY_MS) for number, day in enumerate(days, 1)]
+    assert pruned(names, Retention(days=3), days[-1] * DAY_MS).snapshots[0].time_ms == first_kept * DAY_MS
+
+
+def test_a_clock_that_was_behind_does_not_give_old_times_a_new_state() -> None:
+    now_ms = 500 * DAY_MS
+    names = [snapshot(1, 1, 0, now_ms), segment(1, 1, 2, now_ms + 4000), segment(2, 2, 3, 1000)]
+    names += [snapshot(3, 2, 2, 2000), segment(3, 3, 4, 5000), segment(4, 4, 4, now_ms + 20_000)]
+    catalog = Catalog(names)
+    assert catalog.choose(Point(time_ms=now_ms + 2000)).snapshot.number == 1
+    with pytest.raises(HoleError):
+        catalog.choose(Point(time_ms=now_ms + 10_000))
+
+
+def test_an_outage_of_a_released_archiver_is_a_hole() -> None:
+    times_s = (4, 8, 12, 90, 94)
+    names = [segment(number, number, number + 1, 1000 * each) for number, each in enumerate(times_s, 1)]
+    catalog = Catalog([snapshot(1, 1, 0, 1), *names])
+    assert catalog.gaps() == [(12_000, 90_000)]
+    with pytest.raises(HoleError, match=r"before it is revision 4 at .* after it is revision 5 at"):
+        catalog.choose(Point(time_ms=50_000))
+
+
+def test_the_gap_of_a_released_archiver_that_woke_up_hides_nothing() -> None:
+    assert Catalog([*NAMES, segment(3, 11, 11, 6 * DAY_MS)]).gaps() == []
+
+
+def test_a_claim_holds_only_with_its_segment_and_until_a_later_one_overrules_it() -> None:
+    def digest(name: str, digit: str) -> str:
+        return name.replace("0.zst", f"{digit}.zst")
+
+    late, claimed = digest(segment(2, 2, 5, 3), "a"), digest(segment(2, 2, 2, 2), "b")
+    names = [snapshot(1, 1, 0, 1), segment(1, 1, 2, 2), late, name_of(7, Claim(2, 0, 2, 0xB, 0))]
+    assert Catalog(names).strays == []
+    assert [each.name for each in Catalog([*names, claimed]).strays] == [late]
+    third = [name_of(7, Claim(3, 0, 3, 0xC, 0xA)), digest(segment(3, 5, 5, 3), "c")]
+    assert [each.name for each in Catalog([*names, claimed, *third]).strays] == [claimed]
+
+
+def test_a_schedule_may_be_a_nickname() -> None:
+    assert Schedule("@daily").due_ms(DAY_MS + 5) == 2 * DAY_MS
 
 
 def test_a_day_of_segments_needs_little_memory() -> None:

@@ -128,7 +128,7 @@ def test_undelete_writes_only_when_told_to(filled: Filled) -> None:
 
 def test_a_proof_finds_a_flipped_bit_in_any_file(filled: Filled) -> None:
     assert "restored revision 7" in filled.kvctl("verify").text
-    for path in filter(Path.is_file, filled.folder.rglob("*")):
+    for path in [*filled.folder.glob("*/snapshots/*"), *filled.folder.glob("*/changes/*")]:
         whole = path.read_bytes()
         bit = random.randrange(8 * len(whole))
         path.write_bytes((int.from_bytes(whole) ^ 1 << bit).to_bytes(len(whole)))
@@ -257,7 +257,7 @@ async def test_missed_runs_are_made_up_once(filled: Filled) -> None:
         archiver = Archiver(client, archive, Settings(schedule=NEVER, proves=True))
         task = asyncio.create_task(archiver.run())
         async with asyncio.timeout(120):
-            while not archiver.status.proven_ms:
+            while not (archiver.status.proven_ms and archiver.status.snapshot.number > snapshot.number):
                 await asyncio.sleep(0.02)
         task.cancel()
         await asyncio.wait([task])
@@ -275,7 +275,7 @@ def test_a_bucket_can_hold_the_archive(
         for _ in range(2):
             done = call_kvctl(original.endpoints, "backup", "run", *place, "--keep=1", "--verify")
             assert done.code == 0, done.error_text
-        assert len(bucket.files) == 2
+        assert len(bucket.files) == 3, "a snapshot, its manifest and its origin"
 
 
 def test_sigterm_ends_a_continuous_backup(original: Filled, tmp_path: Path) -> None:

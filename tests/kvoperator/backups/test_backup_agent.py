@@ -252,8 +252,8 @@ async def test_restarts_keep_the_schedule_and_retention_keeps_the_newest(
         assert await pod.until(bool) == replace(before, request="")
 
 
-async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_folder(
-    member: MemberProcess, start: Start, tmp_path: Path
+async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_generation(
+    member: MemberProcess, start: Start, restore: Restore, tmp_path: Path
 ) -> None:
     target = tmp_path / "archive"
     async with archiving(member, target) as pod, connect(member) as client:
@@ -262,11 +262,22 @@ async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_folder(
     member.kill()
     member.wipe()
     start(member)
-    before = sorted(target.rglob("*"))
+    before = sorted(target.glob("v1-*/*/*"))
     for _ in range(2):
         async with archiving(member, target) as pod:
-            assert (await pod.until(bool)).location == f"file://{target}-2"
-    assert sorted(target.rglob("*")) == before
+            report = await pod.until(bool)
+            assert (report.location, report.generation, report.latest_revision) == (f"file://{target}", 2, 1)
+    assert sorted(target.glob("v1-*/*/*")) == before
+    assert "Add one to archive.folder: generation-2" in restore(f"file://{target}", "--archive")[1]["error"]
+    assert restore(f"file://{target}", "--archive", "--revision=2")[1]["generation"] == 1
+    for generation, revision in ((1, 2), (2, 1)):
+        assert restore(f"file://{target}/generation-{generation}", "--archive")[1]["revision"] == revision
+
+    # Version 0.2.0 went on in a folder beside the first.
+    (target / "generation-2").rename(f"{target}-2")
+    async with archiving(member, target) as pod:
+        report = await pod.until(bool)
+    assert (report.location, report.generation, report.snapshots) == (f"file://{target}-2", 1, 1)
 
 
 async def test_a_cluster_begins_with_a_snapshot_of_etcd(

@@ -79,13 +79,16 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
     before = status = status_before(context, archiver)
     if archiver is not None and found.report is not None and found.report.location:
         status = _status_of(archiver, found.report, before, now_s)
+    elif "lagSeconds" in before and "latestTime" in before and not is_suspended(context):
+        status = {**before, "lagSeconds": _unheard_lag_s(before, now_s)}
+    is_heard = found.report is not None and bool(found.report.location)
     old = next((one for one in context.observed.status.conditions if one.type == BACKUP_CONDITION), None)
     reason, message = _judge(context, backup, found, status, old)
     is_due = now_s - from_timestamp(before.get("checkTime")) >= (
         _IDLE_REFRESH_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
     )
     changed = {key for key in {*status, *before} - {"checkTime"} if status.get(key) != before.get(key)}
-    has_news = bool(changed if is_due else changed - _MOVING)
+    has_news = bool(changed if is_due or not is_heard else changed - _MOVING)
     shown = condition(
         BackupCondition.READY,
         _STATUS.get(reason, ConditionStatus.FALSE),
@@ -99,6 +102,12 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
     return Shown(before if is_kept else status, shown, _metrics(context, backup, found, status))
 
 
+def _unheard_lag_s(before: Mapping[str, Any], now_s: float) -> int:
+    """The age of the archive's last known end. It grows in steps, to spare writes of the status."""
+    age_s = now_s - from_timestamp(before["latestTime"])
+    return int(age_s if age_s >= before["lagSeconds"] + _REFRESH_S else before["lagSeconds"])
+
+
 def _status_of(
     archiver: Archiver, new: ArchiverReport, before: Mapping[str, Any], now_s: float
 ) -> dict[str, Any]:
@@ -109,6 +118,8 @@ def _status_of(
         "snapshots": new.snapshots,
         "checkTime": to_timestamp(now_s),
     }
+    if new.generation > 1:
+        status["generation"] = new.generation
     if new.snapshots:
         status |= {
             # Round inward, so that both ends can be restored as they are shown.
@@ -123,11 +134,15 @@ def _status_of(
     if backup.is_continuous:
         status["lagSeconds"] = new.lag_ms // 1000
     if new.gaps:
-        status["gaps"] = [{"from": _time(start), "to": _time(end)} for start, end in new.gaps[-_SHOWN_GAPS:]]
+        status["gaps"] = [
+            {"from": _time(start), "to": _time(end + 999)} for start, end in new.gaps[-_SHOWN_GAPS:]
+        ]
     if request := new.request or before.get("lastRequest"):
         status["lastRequest"] = request
     # A restarted archiver knows less about proofs than the status.
-    same = before if before.get("location") == location else {}
+    same = (
+        before if (before.get("location"), before.get("generation", 1)) == (location, new.generation) else {}
+    )
     last_proof = max(same.get("lastProofTime", ""), _time(new.proven_ms) if new.proven_ms else "")
     if last_proof:
         status["lastProofTime"] = last_proof

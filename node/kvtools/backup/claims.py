@@ -1,0 +1,82 @@
+"""Lets one writer at a time add segments, without needing a lock from the store.
+
+A writer looks for a higher claim before each upload.  So after a takeover, the former writer can finish only
+the one upload that it had begun, however long it was frozen.  That segment has the same number as the new
+writer's first.  The claim names the right one, and catalogs ignore the other.
+"""
+
+import asyncio
+import secrets
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvclient.history import position_of
+
+from kvtools.backup.archive import Archive
+from kvtools.backup.names import Segment, digest_in
+from kvtools.backup.notes import Claim, Origin
+from kvtools.changes.continuity import history_of
+from kvtools.changes.errors import BackupError
+from kvtools.changes.threads import in_thread
+
+__all__ = ["Guard", "SupersededError", "take_over"]
+
+#: A cluster that hangs delays the upload of its last changes by this much.
+_ANSWER_S: Final = 2.0
+
+
+class SupersededError(BackupError):
+    """Another process has written to the archive, so this one must drop what it holds."""
+
+
+def take_over(archive: Archive, cluster_id: int, end: Segment, former: Claim | None) -> tuple[Claim, Segment]:
+    """Become the writer after the segment ``end``.  Return the claim, and its first segment, which is empty.
+
+    Raises:
+        SupersededError: The archive has changed since it was listed.
+    """
+    first = Segment(end.number + 1, end.last, end.last, end.time_ms, end.fingerprint)
+    name, data = archive.pack_segment(cluster_id, first, ())
+    sequence, former_digest = former.sequence + 1 if former else 1, digest_in(end.name) if end.name else 0
+    claim = Claim(sequence, secrets.randbits(32), first.number, digest_in(name), former_digest)
+    archive.put_note(cluster_id, claim)
+    listed = archive.catalogs()[0]
+    if listed.last_number != end.number or listed.notes(Claim)[-1:] != [claim]:
+        raise SupersededError(f"another process is writing to {archive.store}")
+    archive.store.put(name, data)
+    return claim, first._replace(name=name)
+
+
+class Guard:
+    """Admits the uploads of a writer that reads from the pinned ``client``, and notes their origin."""
+
+    def __init__(self, client: Client, archive: Archive, cluster_id: int, claim: Claim) -> None:
+        self._client, self._archive, self._cluster_id, self._claim = client, archive, cluster_id, claim
+        self._origin = Origin(0, 0, 0, 0)
+
+    async def admit(self, segment: Segment, auth_revision: int) -> None:
+        """Raise SupersededError if the segment may not be uploaded."""
+        writers = await in_thread(partial(self._archive.list_notes, self._cluster_id, "writers"))
+        if writers.notes(Claim)[-1:] != [self._claim]:
+            raise SupersededError(f"another process has taken over {self._archive.store}")
+        with suppress(KvClientError, TimeoutError):
+            await self.note_origin(segment.last, auth_revision)
+            return
+        # The cluster may have gone back to the archive's end, and somebody may have saved its new history.
+        notes = await in_thread(partial(self._archive.list_notes, self._cluster_id, "notes"))
+        for each in notes.notes(Origin):
+            is_ours = each == self._origin or 0 != each.term_id == self._origin.term_id
+            if each.revision > segment.after and not is_ours:
+                raise SupersededError(f"{self._archive.store} has a newer snapshot")
+
+    async def note_origin(self, revision: int, auth_revision: int) -> None:
+        async with asyncio.timeout(_ANSWER_S):
+            status = await history_of(self._client)
+        history_id, term_id, _ = position_of(status.lineage, revision) if status else (0, 0, 0)
+        origin = Origin(revision, auth_revision or self._origin.auth_revision, history_id, term_id)
+        if origin != self._origin._replace(revision=revision):
+            await in_thread(partial(self._archive.put_note, self._cluster_id, origin))
+            self._origin = origin

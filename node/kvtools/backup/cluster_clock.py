@@ -1,0 +1,33 @@
+"""The cluster's time, so that an archiver's own clock may be wrong."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from kvclient.client import Client
+from kvnode.pb.history_pb2 import HistoryStatusResponse
+
+from kvtools.changes.continuity import history_of
+from kvtools.changes.reader import now_ms
+
+__all__ = ["ClusterClock"]
+
+#: Smaller differences are left alone, or the time would jitter with each answer.
+_TOLERANCE_MS: Final = 250
+
+
+@dataclass(slots=True)
+class ClusterClock:
+    """This machine's clock, corrected by the cluster's if the cluster tells its time."""
+
+    offset_ms: int = 0
+
+    def now_ms(self) -> int:
+        return now_ms() + self.offset_ms
+
+    async def adjust(self, client: Client) -> HistoryStatusResponse | None:
+        """Ask the cluster, and return its answer."""
+        asked_ms = self.now_ms()
+        status = await history_of(client)
+        if status and not asked_ms - _TOLERANCE_MS <= status.time_ms <= self.now_ms() + _TOLERANCE_MS:
+            self.offset_ms = status.time_ms - now_ms()
+        return status

@@ -1,0 +1,141 @@
+"""Cuts a window's changes at a point.  What follows the point tells how certain its state is."""
+
+import zlib
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final, NamedTuple
+
+from kvnode.backup.changes import Change, Kind, decode_records
+from kvnode.backup.replay import Replay, auth_state
+
+from kvtools.backup.archive import Archive
+from kvtools.backup.clock import PRECISION_MS
+from kvtools.backup.notes import Hole, UsersHole
+from kvtools.backup.users import period_of_change
+from kvtools.backup.window import HoleError, Point, Window
+from kvtools.changes.errors import DamagedFileError
+from kvtools.changes.threads import map_ahead
+
+__all__ = ["Cut"]
+
+#: The first poll that ends after a point may have read the users before it.
+_LATER_POLLS: Final = 2
+_DEFAULT_POLL_MS: Final = 4000
+
+
+class _Poll(NamedTuple):
+    users: Change | None
+    progress: Change
+
+
+class Cut:
+    """One pass over the segments of a window.  ``unclaimed`` is the catalog's."""
+
+    def __init__(self, archive: Archive, window: Window, point: Point, unclaimed: int) -> None:
+        self._archive, self._window, self._point, self._unclaimed = archive, window, point, unclaimed
+        #: The last change and the last poll before the point.
+        self._last = self._progress = Change(Kind.PROGRESS, window.snapshot.revision, window.first_time_ms)
+        self._poll_ms = _DEFAULT_POLL_MS
+        self._is_past = self._is_unclaimed = False
+        self._later_polls: list[_Poll] = []
+
+    def changes(self) -> Iterator[Change]:
+        """Yield the changes up to the point.  Raises DamagedFileError and HoleError."""
+        revision, time_ms = self._point.revision, self._point.time_ms
+        changes = self._read()
+        for change in changes:
+            if (revision and change.revision > revision) or (time_ms and change.time_ms > time_ms):
+                self._is_past = True
+                self._look_ahead(change, changes)
+                return
+            if change.kind is Kind.PROGRESS:
+                self._poll_ms = max(change.time_ms - self._progress.time_ms, _DEFAULT_POLL_MS)
+                self._progress = change
+            self._last = change
+            yield change
+
+    def settle_users(self, replay: Replay) -> UsersHole | None:
+        """Give the replay the users that changed before the point but were polled after it.
+
+        Return the period around the point in which the users are unknown, if there is one.
+        """
+        for index, (users, progress) in enumerate(self._later_polls):
+            if users is None or not (records := decode_records(users.data)):
+                continue
+            # After a disk was rolled back, one auth revision can stand for other users.
+            before, after = auth_state(replay.users), auth_state(records)
+            if after < before or records == replay.users:
+                continue
+            period = period_of_change(progress.data, before, after)
+            if period is None:
+                since = self._progress
+                is_later = index > 0 or self._point.time_ms == since.time_ms
+                return (
+                    None
+                    if is_later
+                    else UsersHole(since.time_ms, users.time_ms, since.revision, users.revision)
+                )
+            if not self._includes(period.to_revision, period.to_ms, replay):
+                return period if self._includes(period.from_revision, period.from_ms + 1, replay) else None
+            replay.replace_users(records)
+        return None
+
+    def _includes(self, revision: int, time_ms: int, replay: Replay) -> bool:
+        """Return whether the point has a change of users that came after this revision."""
+        if revision == replay.revision and self._point.time_ms is not None:
+            return time_ms <= self._point.time_ms
+        return revision <= replay.revision
+
+    def _read(self) -> Iterator[Change]:
+        """Yield the changes that the snapshot may lack."""
+        archive, snapshot, segments = self._archive, self._window.snapshot, self._window.segments
+        fingerprint, needed = archive.manifest(snapshot).fingerprint, self._window.segments_to(self._point)
+        downloads = chain(
+            map_ahead(archive.stored_segment, needed, lambda segment: segment.size_bytes),
+            map(archive.stored_segment, segments[len(needed) :]),
+        )
+        try:
+            for segment, stored in zip(segments, downloads, strict=True):
+                self._is_unclaimed = segment.number <= self._unclaimed
+                for change in archive.changes(segment, stored):
+                    if change.revision - (change.kind is Kind.EVENTS) >= snapshot.revision:
+                        yield change
+                    elif change.revision == snapshot.revision and fingerprint not in (
+                        0,
+                        zlib.crc32(change.data),
+                    ):
+                        text = f"{archive.store.url(segment.name)} has another history than {snapshot.name}"
+                        raise DamagedFileError(segment.name, text)
+        except DamagedFileError:
+            if not self._is_past:
+                raise
+
+    def _look_ahead(self, first: Change, rest: Iterator[Change]) -> None:
+        is_unclaimed, users, has_restarted = self._is_unclaimed, None, False
+        for change in chain([first], rest):
+            if change.kind is Kind.USERS:
+                users = change
+            elif change.kind is Kind.ALL_LEASES:
+                has_restarted |= not self._later_polls
+            elif change.kind is Kind.PROGRESS:
+                self._later_polls.append(_Poll(users, change))
+                if len(self._later_polls) == _LATER_POLLS:
+                    break
+        if is_unclaimed:
+            self._refuse_outage(
+                first, self._later_polls[0].progress if self._later_polls else change, has_restarted
+            )
+
+    def _refuse_outage(self, first: Change, caught_up: Change, has_restarted: bool) -> None:
+        """Version 0.2.0 gave the writes of an outage the time of its return, and noted no hole."""
+        last, time_ms = self._last, self._point.time_ms
+        was_away = has_restarted or first.time_ms - last.time_ms > 2 * self._poll_ms
+        if (
+            time_ms
+            and was_away
+            and caught_up.revision > last.revision
+            and time_ms > last.time_ms + PRECISION_MS
+        ):
+            raise HoleError(
+                self._point, Hole(last.time_ms, caught_up.time_ms, last.revision, caught_up.revision)
+            )

@@ -1,0 +1,55 @@
+"""Finds the holes that no writer has noted, from the times in the segments' names."""
+
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from statistics import median_low
+from typing import Final
+
+from kvtools.backup.clock import is_ahead
+from kvtools.backup.names import Segments
+from kvtools.backup.notes import Hole
+
+__all__ = ["ClockHole", "clock_jumps", "merged", "outages"]
+
+#: Version 0.2.0 wrote a segment each minute even if the cluster was idle.
+_IDLE_MS: Final = 60_000
+
+
+class ClockHole(Hole):
+    """A clock has jumped over this period.  Earlier or later segments may have its true times."""
+
+
+def outages(segments: Segments) -> Iterator[Hole]:
+    """Yield the long pauses after which a writer of version 0.2.0 found new revisions."""
+    if len(segments) > 1:
+        usual_ms = median_low(step.to_ms - step.from_ms for step in _steps(segments))
+        for step in _steps(segments, longer_than_ms=1.2 * max(usual_ms, _IDLE_MS)):
+            if step.to_revision > step.from_revision:
+                yield step
+
+
+def clock_jumps(segments: Segments) -> Iterator[Hole]:
+    """Yield the jumps forward over times that the clock has also jumped back over.  One jump was wrong."""
+    times_ms = (time_ms for _, _, _, time_ms in segments.spans())
+    repeated = [(later, former) for former, later in pairwise(times_ms) if is_ahead(former, later)]
+    for step in _steps(segments) if repeated else ():
+        overlaps = any(step.from_ms < to_ms and from_ms < step.to_ms for from_ms, to_ms in repeated)
+        if overlaps and is_ahead(step.to_ms, step.from_ms):
+            yield ClockHole(*step)
+
+
+def merged(holes: Iterable[Hole]) -> list[Hole]:
+    """Return the holes in order, with those that overlap as one."""
+    result: list[Hole] = []
+    for hole in sorted(each for each in holes if each.from_ms < each.to_ms):
+        if not result or hole.from_ms >= result[-1].to_ms:
+            result.append(hole)
+        elif (hole.to_ms, hole.to_revision) > (result[-1].to_ms, result[-1].to_revision):
+            result[-1] = result[-1]._replace(to_ms=hole.to_ms, to_revision=hole.to_revision)
+    return result
+
+
+def _steps(segments: Segments, longer_than_ms: float = float("-inf")) -> Iterator[Hole]:
+    for (_, _, _, from_ms), (number, after, last, to_ms) in pairwise(segments.spans()):
+        if to_ms - from_ms > longer_than_ms:
+            yield Hole(from_ms, to_ms, after, last, number)

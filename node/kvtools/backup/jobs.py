@@ -1,0 +1,35 @@
+"""Repeats an archiver's jobs that fail."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from kvtools.backup.claims import SupersededError
+from kvtools.backup.status import FAILURES, Status
+from kvtools.changes.errors import ForeignArchiveError
+
+__all__ = ["retry"]
+
+T = TypeVar("T")
+
+_FIRST_RETRY_S: Final = 0.2
+_MAX_RETRY_S: Final = 2.0
+
+
+async def retry(
+    status: Status, job: str, work: Callable[[], Awaitable[T]], max_wait_s: float = _MAX_RETRY_S
+) -> T:
+    """Repeat the work until it succeeds, and show its errors in the status."""
+    wait_s = _FIRST_RETRY_S
+    while True:
+        try:
+            result = await work()
+        except (ForeignArchiveError, SupersededError):
+            raise
+        except FAILURES as error:
+            wait_s = min(2 * wait_s, max_wait_s) if job in status.errors else _FIRST_RETRY_S
+            status.note_failure(job, error)
+        else:
+            status.note_success(job)
+            return result
+        await asyncio.sleep(wait_s)

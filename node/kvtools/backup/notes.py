@@ -1,0 +1,81 @@
+"""Notes: empty files whose names say what the names of snapshots and segments have no room for.
+
+So one listing tells everything, even to a writer that has only the public key.
+"""
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from kvtools.backup.names import folder_of
+
+__all__ = ["Claim", "Damage", "Hole", "Note", "Origin", "UsersHole", "name_of", "parse_note"]
+
+
+class Claim(NamedTuple):
+    """A writer has taken over the segments.  The highest claim holds."""
+
+    sequence: int
+    #: Random, to order the claims of writers that start together.
+    token: int
+    #: The number and the digest of the writer's first segment.
+    segment: int
+    digest: int
+    #: The digest of the segment that it continues.
+    former_digest: int
+
+
+class Origin(NamedTuple):
+    """The history and the term that made a revision.  It also holds for later ones, up to the next note."""
+
+    revision: int
+    auth_revision: int
+    history_id: int
+    term_id: int
+
+
+class Hole(NamedTuple):
+    """Keys were written between two times, and nobody knows when.  Both ends can be restored."""
+
+    from_ms: int
+    to_ms: int
+    from_revision: int
+    to_revision: int
+    #: The number of the segment that has the changes.
+    segment: int = 0
+
+
+class UsersHole(Hole):
+    """The keys of this period are known, but its users are not."""
+
+
+class Damage(NamedTuple):
+    """A proof has found the file with this digest damaged, so every later proof reads it."""
+
+    digest: int
+
+
+Note = Claim | Origin | Hole | Damage
+
+#: How each kind's names begin, and whether each field is decimal or hexadecimal.
+_FORMS: Final[dict[type[Note], tuple[str, str]]] = {
+    Claim: ("writers/claim", "dxdxx"),
+    Origin: ("notes/origin", "ddxx"),
+    Hole: ("notes/hole", "ddddd"),
+    UsersHole: ("notes/users", "ddddd"),
+    Damage: ("notes/damage", "x"),
+}
+
+
+def name_of(cluster_id: int, note: Note) -> str:
+    start, bases = _FORMS[type(note)]
+    return "-".join([f"{folder_of(cluster_id)}/{start}", *map(format, note, bases)])
+
+
+def parse_note(name: str) -> Note | None:
+    found, *fields = name.partition("/")[2].split("-")
+    for kind, (start, bases) in _FORMS.items():
+        if found == start:
+            with suppress(ValueError):
+                pairs = zip(fields, bases, strict=True)
+                return kind._make(int(field, 16 if base == "x" else 10) for field, base in pairs)
+    return None

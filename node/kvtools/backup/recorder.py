@@ -1,0 +1,200 @@
+"""Archives a cluster's changes, on one connection after another.
+
+Each connection begins with the proof that the cluster continues the archive.  If the store is slow, the
+recorder stops reading its watch.  The cluster then sends the rest from its history later.
+"""
+
+import asyncio
+import logging
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import CompactedError, KvClientError
+from kvclient.pinned import pinned
+from kvnode.backup.changes import Hash, Kind
+
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Catalog, Segment
+from kvtools.backup.claims import Guard, SupersededError, take_over
+from kvtools.backup.clock import is_ahead
+from kvtools.backup.generations import Witness, join
+from kvtools.backup.jobs import retry
+from kvtools.backup.notes import Claim, Origin
+from kvtools.backup.segments import SegmentWriter
+from kvtools.backup.snapshots import ask_hash
+from kvtools.backup.status import FAILURES, Settings, Status
+from kvtools.backup.timing import Timekeeper
+from kvtools.changes.errors import BackupError, ForeignArchiveError
+from kvtools.changes.prefer_follower import spare_leader
+from kvtools.changes.reader import ChangeReader, current
+from kvtools.changes.threads import in_thread, until_one_fails, wait_for_event
+
+__all__ = ["Recorder"]
+
+logger = logging.getLogger(__name__)
+
+_LAST_FLUSH_S: Final = 5.0
+
+
+class Recorder:
+    """The continuous part of an archiver.  It sets ``needs_snapshot`` if its changes follow none."""
+
+    def __init__(
+        self,
+        client: Client,
+        archive: Archive,
+        settings: Settings,
+        status: Status,
+        needs_snapshot: asyncio.Event,
+    ) -> None:
+        self._client, self._archive, self._settings, self._status = client, archive, settings, status
+        self._needs_snapshot = needs_snapshot
+        #: Set while changes are recorded.  A snapshot that begins then is followed by segments without a gap.
+        self.is_recording = asyncio.Event()
+        self.witness: Witness | None = None
+        self._claim: Claim | None = None
+        self._generation = 0
+        #: It outlives its connection, because its changes may be all that is left of them.
+        self._writer: SegmentWriter | None = None
+        self._hash: Hash | None = None
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        try:
+            await retry(self._status, "watch", self._connections)
+        finally:
+            with suppress(*FAILURES):
+                await asyncio.wait_for(self._upload_rest(), _LAST_FLUSH_S)
+
+    async def _connections(self) -> None:
+        while True:
+            await self._upload_rest()
+            await spare_leader(self._client)
+            try:
+                async with pinned(self._client) as client:
+                    await self._record(client)
+            except SupersededError as error:
+                logger.info("%s", error)
+            finally:
+                self.is_recording.clear()
+                self.witness = None
+
+    async def _record(self, client: Client) -> None:
+        catalog = await join(client, self._archive, self._settings.scratch)
+        self.witness = Witness(client, catalog.generation)
+        await self._status.clock.adjust(client)
+        self._status.show_end(catalog)
+        if catalog.generation != self._generation:
+            self._generation, self._claim = catalog.generation, None
+        if self._claim is not None and catalog.notes(Claim)[-1:] != [self._claim]:
+            await self._stand_by(catalog)
+            return
+        writer = self._writer = await self._open(client, catalog)
+        if (newest := next(catalog.windows(), None)) is None or newest.problem:
+            self._needs_snapshot.set()
+        self.is_recording.set()
+        known = (each.auth_revision for each in catalog.notes(Origin) if each.revision <= writer.open.last)
+        reading = self._read(client, writer, max(known, default=0))
+        self._hash = None
+        await until_one_fails(reading, self._upload(writer), self._ask_hashes(client, writer))
+
+    async def _open(self, client: Client, catalog: Catalog) -> SegmentWriter:
+        archive, now_ms = self._archive.generation(catalog.generation), self._status.clock.now_ms()
+        header = await current(client)
+        if (end := catalog.last_segment) is None:
+            newest = max(catalog.snapshots, default=None)
+            revision, time_ms = (newest.revision, newest.time_ms) if newest else (header.revision, now_ms)
+            end = Segment(0, revision, revision, time_ms, 0)
+        end = end._replace(number=catalog.last_number)
+        if self._claim is None:
+            former = max(catalog.notes(Claim), default=None)
+            self._claim, end = await in_thread(partial(take_over, archive, header.cluster_id, end, former))
+        guard = Guard(client, archive, header.cluster_id, self._claim)
+        await guard.note_origin(end.last, 0)
+        return SegmentWriter(archive, header.cluster_id, end, guard=guard, idle_s=self._settings.idle_s)
+
+    async def _stand_by(self, catalog: Catalog) -> None:
+        """Wait until the process that has taken over stops adding segments."""
+        logger.warning("another process archives the changes; this one takes over if that one stops")
+        self._status.note_success("watch")
+        self.is_recording.set()
+        number = -1
+        while catalog.last_number != number:
+            await asyncio.sleep(2 * self._settings.idle_s + 1)
+            number, catalog = catalog.last_number, await self._status.refresh(self._archive)
+            self._status.show_end(catalog)
+        self._claim = None
+
+    async def _read(self, client: Client, writer: SegmentWriter, auth_revision: int) -> None:
+        while True:
+            try:
+                await self._read_to_gap(client, writer, auth_revision)
+            except ForeignArchiveError as error:
+                raise BackupError(str(error)) from error  # the next connection's check decides
+            except CompactedError:
+                now_ms, revision = self._status.clock.now_ms(), (await current(client)).revision
+                logger.warning(
+                    "revisions %d to %d are a gap in the archive, because a compaction came first;"
+                    " taking a new snapshot",
+                    writer.open.last + 1,
+                    revision,
+                )
+                await writer.skip_to(revision, now_ms)
+                self._status.gaps += 1
+                self._needs_snapshot.set()
+
+    async def _read_to_gap(self, client: Client, writer: SegmentWriter, auth_revision: int) -> None:
+        poll_s = self._settings.interval_s
+        reader = ChangeReader(client, writer.cluster_id, writer.open.last, poll_s=poll_s)
+        timekeeper = Timekeeper(client, self._status.clock, writer.open, auth_revision, poll_s)
+        async with aclosing(reader.changes()) as changes:
+            async for seen in changes:
+                change, holes = await timekeeper.timed(seen)
+                await writer.add(change, holes)
+                if change.kind is Kind.PROGRESS:
+                    self._status.note_success("watch")
+                    found, self._hash = self._hash, None
+                    if found is not None:
+                        await writer.add(change._replace(kind=Kind.HASH, data=found.encode()))
+
+    async def _upload(self, writer: SegmentWriter) -> None:
+        while self._status.generation == self._generation:
+            await wait_for_event(writer.is_full, self._settings.interval_s)
+            await retry(self._status, "upload", partial(self._flush, writer))
+        raise SupersededError(f"generation {self._generation} has ended")
+
+    async def _upload_rest(self) -> None:
+        if self._writer is not None:
+            self._writer.finish()
+            with suppress(SupersededError):
+                await retry(self._status, "upload", partial(self._flush, self._writer))
+            self._status.note_success("upload")
+            self._writer = None
+
+    async def _flush(self, writer: SegmentWriter) -> None:
+        status, former = self._status, writer.stored
+        await writer.flush()
+        if status.generation != self._generation:
+            return
+        if is_ahead(former.time_ms, writer.stored.time_ms):
+            # A restore to a time can't get past the changes that have the wrong times.
+            logger.warning("the clock was set back; taking a new snapshot")
+            self._needs_snapshot.set()
+        # The shown window grows again once a hole has ended and is listed.
+        if writer.hole_number < writer.stored.number:
+            if writer.hole_number:
+                await status.refresh(self._archive)
+                writer.hole_number = 0
+            status.stored_ms, status.complete_ms = writer.stored.time_ms, writer.complete_ms
+        status.revision = writer.stored.last
+
+    async def _ask_hashes(self, client: Client, writer: SegmentWriter) -> None:
+        hashed = 0
+        while True:
+            await asyncio.sleep(self._settings.hash_interval_s)
+            if writer.open.last != hashed:
+                hashed = writer.open.last
+                with suppress(KvClientError):  # proofs use an earlier hash until the next one
+                    self._hash = await ask_hash(client, None, hashed)

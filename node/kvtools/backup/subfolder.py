@@ -1,0 +1,35 @@
+"""A folder of a store, as a store."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from kvtools.stores import Entry, Store
+
+__all__ = ["Subfolder"]
+
+
+class Subfolder(Store):
+    def __init__(self, store: Store, folder: str) -> None:
+        self._store, self._folder = store, folder
+
+    def url(self, name: str = "") -> str:
+        return self._store.url(self._inside(name))
+
+    def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
+        return self._store.put(self._inside(name), data, size_hint=size_hint)
+
+    def get(self, name: str) -> Iterator[bytes]:
+        return self._store.get(self._inside(name))
+
+    def exists(self, name: str) -> bool:
+        return self._store.exists(self._inside(name))
+
+    def delete(self, name: str) -> None:
+        self._store.delete(self._inside(name))
+
+    def scan(self, folder: str = "") -> Iterator[Entry]:
+        for entry in self._store.scan(self._inside(folder)):
+            yield replace(entry, name=entry.name.removeprefix(f"{self._folder}/"))
+
+    def _inside(self, name: str) -> str:
+        return f"{self._folder}/{name}" if name else self._folder

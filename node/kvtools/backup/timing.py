@@ -1,0 +1,108 @@
+"""Gives each change the time at which the cluster made it, however late the archiver reads it."""
+
+from collections import deque
+
+from kvclient.client import Client
+from kvnode.backup.changes import Change, Kind, decode_leases, decode_records
+from kvnode.backup.replay import auth_state
+from kvnode.pb.history_pb2 import Stamp
+
+from kvtools.backup.clock import PRECISION_MS, end_of_second, is_ahead
+from kvtools.backup.cluster_clock import ClusterClock
+from kvtools.backup.names import Segment
+from kvtools.backup.notes import Hole, UsersHole
+from kvtools.backup.users import MAX_DOUBT_MS, encode_log, period_of_change
+from kvtools.changes.continuity import history_of
+from kvtools.changes.reader import current
+
+__all__ = ["Timekeeper"]
+
+
+class Timekeeper:
+    """Times the changes that follow the segment ``end``.
+
+    A revision's time is never earlier than its write.  If it may be more than a second later, this asks the
+    cluster.  If the cluster doesn't know, and the delay may be longer than a poll's, the period is a hole.
+
+    Args:
+        auth_revision: That of the archive's users, or 0.
+    """
+
+    def __init__(
+        self, client: Client, clock: ClusterClock, end: Segment, auth_revision: int, poll_s: float
+    ) -> None:
+        self._client, self._clock, self._poll_ms = client, clock, int(1000 * poll_s)
+        #: The cluster's last two answers.  The revisions that are new in the second came after the first.
+        self._answers = Hole(end.time_ms, end.time_ms, end.last, end.last)
+        self._stamps = deque[Stamp]()
+        self._last = self._progress = Change(Kind.PROGRESS, end.last, end.time_ms)
+        self._allowed_delay_ms = PRECISION_MS
+        self._hole_end_ms = 0
+        self._auth = auth_revision, True
+        self._new_auth: tuple[int, bool] | None = None
+
+    async def timed(self, change: Change) -> tuple[Change, list[Hole]]:
+        """Return the change with its time, and the holes that it ends."""
+        holes: list[Hole] = []
+        if change.kind is Kind.LEASES and all(decode_leases(change.data).values()):
+            # A late time would also delay the revision that uses the lease.
+            return change._replace(time_ms=self._last.time_ms), holes
+        next_revision = change.revision + (change.kind is not Kind.EVENTS)
+        is_stale = abs(change.time_ms + self._clock.offset_ms - self._answers.to_ms) > PRECISION_MS
+        if is_stale and next_revision > self._answers.to_revision:
+            holes += await self._ask()
+        change = change._replace(time_ms=change.time_ms + self._clock.offset_ms)
+        if change.kind is Kind.EVENTS and change.revision <= self._answers.to_revision:
+            change = self._stamped(change, holes)
+        elif change.kind is Kind.USERS:
+            self._new_auth = auth_state(decode_records(change.data))
+        elif change.kind is Kind.PROGRESS:
+            change = self._progress = await self._with_users_log(change, holes)
+            self._allowed_delay_ms = self._poll_ms + 2 * PRECISION_MS
+        self._last = change
+        return change, holes
+
+    async def _ask(self) -> list[Hole]:
+        """Get the stamps of the revisions since the last answer.  Return a hole if the clock was set back."""
+        former, now_ms = self._answers, self._clock.now_ms()
+        if status := await self._clock.adjust(self._client):
+            now_ms, revision = status.time_ms, status.lineage.revision
+            if revision > self._last.revision:
+                self._stamps = deque(await self._client.history.stamps(self._last.revision + 1, revision))
+        else:
+            revision = (await current(self._client)).revision
+        self._answers = Hole(former.to_ms, now_ms, former.to_revision, revision)
+        step_ms = former.to_ms - now_ms
+        if step_ms > PRECISION_MS:
+            self._hole_end_ms = 0
+            if not is_ahead(former.to_ms, now_ms):
+                # The archive's time now stands still.  The catalog finds the holes of larger steps.
+                return [Hole(now_ms - step_ms, former.to_ms + PRECISION_MS, former.from_revision, revision)]
+        return []
+
+    def _stamped(self, change: Change, holes: list[Hole]) -> Change:
+        stamps = self._stamps
+        while stamps and stamps[0].last_revision < change.revision:
+            stamps.popleft()
+        if stamps and (stamp_ms := stamps[0].time_ms):
+            self._answers = self._answers._replace(from_ms=stamp_ms, from_revision=change.revision)
+            time_ms = min(change.time_ms, end_of_second(stamp_ms))
+            return change._replace(time_ms=max(time_ms, stamp_ms, self._hole_end_ms))
+        if change.time_ms - self._answers.from_ms > self._allowed_delay_ms:
+            self._hole_end_ms = change.time_ms
+            holes.append(self._answers._replace(to_ms=change.time_ms + 1, to_revision=change.revision))
+        return change
+
+    async def _with_users_log(self, progress: Change, holes: list[Hole]) -> Change:
+        if (after := self._new_auth) is None:
+            return progress
+        before, self._auth, self._new_auth = self._auth, after, None
+        status = await history_of(self._client)
+        log = encode_log(status.lineage.users_changes) if status else b""
+        polls = UsersHole(
+            self._progress.time_ms, progress.time_ms, self._progress.revision, progress.revision
+        )
+        period = period_of_change(log, before, after) or polls
+        if before[0] and before < after and period.to_ms - period.from_ms > MAX_DOUBT_MS:
+            holes.append(period)
+        return progress._replace(data=log)

@@ -1,0 +1,43 @@
+"""Places a change of users, which the archiver finds only at its next poll.
+
+The PROGRESS of that poll has the cluster's list of such changes, if the cluster keeps one.
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final
+
+from kvnode.pb.history_pb2 import Lineage, UsersChange
+
+from kvtools.backup.clock import end_of_second
+from kvtools.backup.notes import UsersHole
+
+__all__ = ["MAX_DOUBT_MS", "encode_log", "period_of_change"]
+
+#: If users are in doubt for longer, the period is a hole.  Otherwise a restore only warns.
+MAX_DOUBT_MS: Final = 10_000
+
+#: The auth revision, and whether authentication is on.
+AuthState = tuple[int, bool]
+
+
+def encode_log(changes: Sequence[UsersChange]) -> bytes:
+    return Lineage(users_changes=changes).SerializeToString()
+
+
+def period_of_change(log: bytes, before: AuthState, after: AuthState) -> UsersHole | None:
+    """Return the first and the last change between two states, or None if the log doesn't have them all."""
+    changes = Lineage.FromString(log).users_changes
+    if not changes or changes[0].auth_revision > before[0]:
+        return None
+    found = []
+    for former, change in pairwise(changes):
+        # Only turning authentication on leaves the auth revision as it is.
+        if before < (change.auth_revision, change.auth_revision == former.auth_revision) <= after:
+            found.append(change)
+    if not found or not all(change.time_ms for change in found):
+        return None
+    first, last = found[0], found[-1]
+    return UsersHole(
+        end_of_second(first.time_ms) - 1, end_of_second(last.time_ms), first.revision, last.revision
+    )

@@ -1,0 +1,192 @@
+"""Histories that share a cluster's ID stay apart, with and without a history ID."""
+
+import json
+import shutil
+import threading
+from collections.abc import AsyncIterator, Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from kvclient.client import Client
+from kvclient.sync import Client as SyncClient
+from kvtest.archives import QUICK, archiving, caught_up, until
+from kvtest.commands import call_kvctl
+from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Archiver, Settings
+from kvtools.backup.catalog import Point
+from kvtools.backup.generations import check_cluster
+from kvtools.backup.retention import Retention
+from kvtools.backup.undelete import keys_at
+from kvtools.backup.verify import prove
+from kvtools.changes.errors import BackupError
+from kvtools.stores.folder import Folder
+
+pytestmark = pytest.mark.slow
+
+
+class FreezingFolder(Folder):
+    """Stops in the middle of the upload of the first segment with revision 3."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(root)
+        self.is_frozen, self.is_thawed = threading.Event(), threading.Event()
+
+    def put(self, name: str, data: bytes | Iterable[bytes], *, size_hint: int = 0) -> int:
+        if "/changes/" in name and "-2-3-" in name:
+            self.is_frozen.set()
+            assert self.is_thawed.wait(240)
+        return super().put(name, data, size_hint=size_hint)
+
+
+@pytest.fixture(params=[{}, {"max-feature-level": "1"}], ids=["history", "no history"])
+def member(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MemberProcess]:
+    with ClusterProcesses(tmp_path, flags=request.param) as cluster:
+        yield cluster[0]
+
+
+@pytest.fixture
+async def client(member: MemberProcess) -> AsyncIterator[Client]:
+    async with Client(member.client_url, timeout_s=60) as client:
+        yield client
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> Archive:
+    return Archive(Folder(tmp_path / "archive"))
+
+
+def keys(archive: Archive, **point: int) -> str:
+    return " ".join(pair.key.decode() for pair in keys_at(archive, Point(**point), b"")[1])
+
+
+def put(member: MemberProcess, words: str) -> None:
+    """This blocks, so an archiver on the same event loop sees nothing meanwhile."""
+    with SyncClient(member.client_url, timeout_s=60) as client:
+        for key in words.split():
+            client.put(key, "")
+
+
+def copy_disk(member: MemberProcess) -> Path:
+    member.pause()
+    copy = shutil.copytree(member.data_dir, member.data_dir.with_suffix(".copy"))
+    member.resume()
+    return copy
+
+
+def replace_disk(member: MemberProcess, copy: Path | None = None) -> None:
+    member.kill()
+    member.wipe()
+    if copy:
+        shutil.copytree(copy, member.data_dir, dirs_exist_ok=True)
+    member.restart()
+
+
+async def test_retention_spares_the_backups_of_a_wiped_cluster(
+    member: MemberProcess, archive: Archive, tmp_path: Path
+) -> None:
+    async def back_up(compact_at: int = 0) -> None:
+        async with Client(member.client_url, timeout_s=60) as client:
+            if compact_at:
+                await client.compact(compact_at)
+            await Archiver(client, archive, Settings(retention=Retention(count=1), proves=True)).run_once()
+
+    put(member, "a b")
+    await back_up()
+    await back_up(compact_at=3)
+    assert archive.catalog().generation == 1
+    replace_disk(member)
+    await back_up()
+    with pytest.raises(BackupError, match="the latest state is ambiguous"):
+        keys(archive)
+    put(member, "x y")
+    await back_up(compact_at=3)
+    assert (keys(archive, generation=1), keys(archive, generation=2)) == ("a b", "x y")
+
+    url, file = str(archive.store), tmp_path / "file"
+    windows = json.loads(call_kvctl([], "backup", "list", url, "-w", "json").text)["windows"]
+    assert [(each["generation"], each["first_revision"]) for each in windows] == [(1, 3), (2, 3)]
+    assert call_kvctl([], "backup", "verify", url).text.count("restored revision 3") == 2
+    restore = ("backup", "restore", url, f"--snapshot-file={file}")
+    assert "Choose one with --generation" in call_kvctl([], *restore, "--revision=3").error_text
+    assert not file.exists()
+    assert "Generation 1 of the archive ends" in call_kvctl([], *restore, "--generation=1").text
+    assert "taking the latest state from generation 2" in call_kvctl([], *restore).error_text
+
+
+async def test_a_running_archiver_notices_a_rolled_back_disk_with_the_same_last_write(
+    member: MemberProcess, client: Client, archive: Archive
+) -> None:
+    async with archiving(client, archive) as archiver:
+        await caught_up(archiver)
+        put(member, "shared")
+        await caught_up(archiver)
+        copy = copy_disk(member)
+        member.restart()
+        put(member, "lost same")
+        await caught_up(archiver)
+        assert archiver.status.generation == 1
+        replace_disk(member, copy)
+        put(member, "new same more")
+        await caught_up(archiver)
+    assert keys(archive, generation=1) == "lost same shared"
+    assert keys(archive, generation=2) == "more new same shared"
+    assert await check_cluster(client, archive, 1, 2) is None
+    assert await check_cluster(client, archive, 1, 4) is not None
+
+
+async def test_only_terms_prove_a_history_that_is_compacted(
+    member: MemberProcess, client: Client, archive: Archive
+) -> None:
+    for revision in (2, 3):
+        put(member, "key")
+        await client.compact(revision)
+        await Archiver(client, archive, Settings()).run_once()
+    assert archive.catalog().generation == (2 if "max-feature-level" in member.flags else 1)
+
+
+async def test_a_frozen_upload_of_lost_writes_does_not_enter_the_new_history(
+    member: MemberProcess, client: Client, archive: Archive, tmp_path: Path
+) -> None:
+    put(member, "shared")
+    copy = copy_disk(member)
+    async with archiving(client, Archive(store := FreezingFolder(tmp_path / "archive"))) as first:
+        await caught_up(first)
+        put(member, "lost")
+        await until(store.is_frozen.is_set)
+        replace_disk(member, copy)
+        put(member, "new")
+        async with archiving(client, archive) as second:
+            await caught_up(second)
+            store.is_thawed.set()
+            await until(lambda: archive.catalog().strays)
+        put(member, "later")
+        await until(lambda: first.status.revision == 4)
+    assert archive.catalog().generation == 1
+    assert keys(archive) == "later new shared"
+
+
+@pytest.mark.parametrize("member", [{"max-feature-level": "1"}], indirect=True)
+async def test_a_proof_finds_joined_histories(member: MemberProcess, client: Client, tmp_path: Path) -> None:
+    for life, words in (("old", "a b"), ("new", "c a")):
+        replace_disk(member)
+        put(member, words[0])
+        settings = replace(QUICK, hash_interval_s=3600)
+        async with archiving(client, Archive(Folder(tmp_path / life)), settings) as archiver:
+            await caught_up(archiver)
+            put(member, words[-1])
+            await caught_up(archiver)
+            await archiver.snapshot_now()
+
+    def joined(name: str, *patterns: str) -> Archive:
+        store = Folder(tmp_path / name)
+        for path in [path for pattern in patterns for path in tmp_path.glob(pattern)]:
+            store.put("/".join(path.parts[-3:]), path.read_bytes())
+        return Archive(store)
+
+    old = f"old/*/snapshots/{2:019}-*"
+    with pytest.raises(BackupError, match="revision 3 doesn't fit the keys before it"):
+        prove(joined("changes", old, "new/*/changes/*"))
+    with pytest.raises(BackupError, match=r"don't lead to its snapshot|has another history"):
+        prove(joined("snapshots", old, "old/*/changes/*", f"new/*/snapshots/{3:019}-*"))
