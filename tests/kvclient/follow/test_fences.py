@@ -86,6 +86,16 @@ async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
         await source.put("key", "late")
 
 
+async def test_a_claim_alone_does_not_prove_whose_alarm_it_is(start: Start, connect: Connect) -> None:
+    source = connect(start(max_feature_level="1"))
+    await (first := Fence(source, 7)).put_up("elsewhere")
+    restarted = Fence(source, 7)
+    await restarted.lift()
+    assert "has a CORRUPT alarm" in await restarted.obstacle()
+    await first.lift()
+    assert (await restarted.obstacle(), list((await source.lease.list()).leases)) == ("", [])
+
+
 async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Start, connect: Connect) -> None:
     old = start()
     fence = Fence(source := connect(old), 7)

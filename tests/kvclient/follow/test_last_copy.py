@@ -39,6 +39,21 @@ async def write_and_compact(client: Client, *keys: str, value: bytes = b"") -> N
     await client.compact(revisions[-1], is_physical=True)
 
 
+async def die_after(step: str, source: Client, new: ClusterProcesses) -> None:
+    """Run a follower until it has taken the step with this name once."""
+
+    class Dying(Client):
+        async def call(self, method, request, **options):  # type: ignore[no-untyped-def]
+            response = await super().call(method, request, **options)
+            if isinstance(request, FollowRequest) and FollowRequest.Step.Name(request.step) == step:
+                raise RuntimeError("the follower dies")
+            return response
+
+    async with Dying(new.endpoints, timeout_s=60.0) as dying:
+        with pytest.raises(RuntimeError, match="dies"):
+            await Follower(source, dying).run()
+
+
 async def keys_of(client: Client) -> list[bytes]:
     return [pair.key for pair in (await client.range(everything(), is_serializable=True)).kvs]
 
@@ -116,21 +131,27 @@ async def test_an_interrupted_refill_leaves_a_whole_copy(
         pass
     await source.delete("old")
     await write_and_compact(source, "a", "b", "c", value=bytes(500_000))
-
-    class Dying(Client):
-        async def call(self, method, request, **options):  # type: ignore[no-untyped-def]
-            response = await super().call(method, request, **options)
-            if isinstance(request, FollowRequest) and FollowRequest.Step.Name(request.step) == last:
-                raise RuntimeError("the follower dies")
-            return response
-
-    async with Dying(new.endpoints, timeout_s=60.0) as dying:
-        with pytest.raises(RuntimeError, match="dies"):
-            await Follower(source, dying).run()
+    await die_after(last, source, new)
     old.stop()
     await restart(new)
     state = await control.force_switch(target)
     assert (state.phase, state.staged_steps, await keys_of(target)) == (FollowState.SWITCHED, 0, left)
+
+
+async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
+    start: Start, connect: Connect
+) -> None:
+    old, first, second = start("etcd"), start(), start()
+    source = connect(old)
+    await write_and_compact(source, "a", "b", value=bytes(300_000))
+    for new in (first, second):
+        await die_after("FILL", source, new)
+    async with following(source, target := connect(first)):
+        assert await contents(target) == await contents(source)
+    await restart(old, wipes=True)
+    await write_and_compact(source, "x", "y")
+    with pytest.raises(OtherSourceError, match="differs from the copy's"):
+        await Follower(source, connect(second)).run()
 
 
 async def test_a_refill_that_exceeds_the_quota_never_begins(start: Start, connect: Connect) -> None:
