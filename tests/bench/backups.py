@@ -26,6 +26,7 @@ __all__: list[str] = []
 
 KVCTL = [sys.executable, "-m", "kvclient"]
 VALUE_BYTES = 20_000
+SMALL_VALUE_BYTES = 1000
 
 
 async def put(cluster: Cluster, count: int, value_bytes: int) -> None:
@@ -44,8 +45,8 @@ async def put(cluster: Cluster, count: int, value_bytes: int) -> None:
     await closed_loop(connections, "/etcdserverpb.KV/Put", request, clients=32, total=count, timeout_s=3600)
 
 
-def measure(what: str, *command: object, cluster: Cluster | None = None) -> None:
-    """Run a command, and print its time, its peak memory, and its CPU time and the server's."""
+def measure(what: str, *command: object, cluster: Cluster | None = None) -> float:
+    """Run a command and return its time. Print that, its peak memory, and its CPU time and the server's."""
     os.sync()  # or the step would wait for the writes of the one before
     before_s = cluster.cpu_s() if cluster else 0
     started_s = time.monotonic()
@@ -55,9 +56,11 @@ def measure(what: str, *command: object, cluster: Cluster | None = None) -> None
         if process.returncode:
             output.seek(0)
             sys.exit(f"{what} failed: {output.read().decode()}")
-    line = f"{what:<26}{time.monotonic() - started_s:7.1f} s{usage.ru_maxrss / 1024:6.0f} MiB"
+    took_s = time.monotonic() - started_s
+    line = f"{what:<26}{took_s:7.1f} s{usage.ru_maxrss / 1024:6.0f} MiB"
     server = f" + {cluster.cpu_s() - before_s:.1f} s in the server" if cluster else ""
     print(f"{line}   CPU {usage.ru_utime + usage.ru_stime:.1f} s{server}", flush=True)
+    return took_s
 
 
 def time_etcd(directory: Path, count: int) -> None:
@@ -80,6 +83,37 @@ def time_ours(directory: Path, count: int) -> None:
     measure("kvctl backup restore", *KVCTL, "backup", "restore", archive, f"--data-dir={directory}/data")
     shutil.rmtree(directory / "data")
     measure("kvctl backup verify", *KVCTL, "backup", "verify", archive, f"--scratch-dir={directory}")
+
+
+def time_rollback(directory: Path, count: int) -> None:
+    """Put deleted keys back in both ways, roll overwritten ones back, and compare that with a restore."""
+    archive, prefix = directory / "archive", f"{SMALL_VALUE_BYTES}/"
+    options = [prefix, f"--revision={count + 1}", f"--scratch-dir={directory}"]
+    with running_cluster(SERVERS["ours"], 1, directory / "data") as cluster:
+        kvctl = [*KVCTL, *cluster.client_flags, "--command-timeout=5m"]
+
+        def run(*arguments: object) -> str:
+            return subprocess.check_output([*kvctl, *map(str, arguments)], text=True)
+
+        def delete_all() -> None:
+            if int(run("del", prefix, "--prefix")) != count:
+                sys.exit("the cluster did not have all keys")
+
+        def compare(what: str, *arguments: object) -> None:
+            took_s = measure(what, *kvctl, *arguments, *options, cluster=cluster)
+            print(f"{'':<26}{took_s / restore_s:7.1f} times the restore")
+
+        asyncio.run(put(cluster, count, SMALL_VALUE_BYTES))
+        run("backup", "run", archive)
+        restore = ["backup", "restore", archive, f"--data-dir={directory}/restored"]
+        restore_s = measure(f"restore of {count:,} keys", *KVCTL, *restore)
+        shutil.rmtree(directory / "restored")
+        delete_all()
+        compare("undelete", "backup", "undelete", archive, "--apply")
+        delete_all()
+        compare("rollback of a deletion", "rollback", "--yes")
+        asyncio.run(put(cluster, count, SMALL_VALUE_BYTES))
+        compare("rollback of new values", "rollback", "--yes")
 
 
 def cpu_per_put_us(directory: Path, count: int, members: int, *, is_archived: bool) -> tuple[float, float]:
@@ -115,11 +149,15 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=3000, help="needs 3 times the disk; 0 skips")
     parser.add_argument("--puts", type=int, default=200_000, help="for measuring the leader's CPU; 0 skips")
     parser.add_argument("--members", type=int, default=3, help="for measuring the leader's CPU")
+    parser.add_argument("--keys", type=int, default=300_000, help="for undelete and rollback; 0 skips")
     parser.add_argument("--directory", default="/var/tmp")
     options = parser.parse_args()
     for step in (time_etcd, time_ours) if options.megabytes else ():
         with tempfile.TemporaryDirectory(dir=options.directory) as name:
             step(Path(name), options.megabytes * 1_000_000 // VALUE_BYTES)
+    if options.keys:
+        with tempfile.TemporaryDirectory(dir=options.directory) as name:
+            time_rollback(Path(name), options.keys)
     if options.puts:
         with tempfile.TemporaryDirectory(dir=options.directory) as name:
             alone = cpu_per_put_us(Path(name, "alone"), options.puts, options.members, is_archived=False)

@@ -270,6 +270,8 @@ class LazyGroup(click.Group):
         names = self.list_commands(ctx)
         wanted = args[0]
         found = [wanted] if wanted in names else [name for name in names if name.startswith(wanted)]
+        if found == ["role", "rollback"]:  # Scripts abbreviated `role` before there was `rollback`.
+            found = ["role"]
         if len(found) != 1:
             if ctx.resilient_parsing:  # A shell asks for completions, and would show the traceback.
                 return None, None, args[1:]
@@ -347,6 +349,7 @@ _COMMANDS: Final = {
     "options": ("maintenance:options", "Print the global options."),
     "put": ("kv:put", "Write a key."),
     "role": ("role:role", "Manage roles and their permissions."),
+    "rollback": ("rollback:rollback", "Bring the keys of a prefix back to an earlier time."),
     "status": ("status:status", "Show at a glance whether the cluster is healthy."),
     "snapshot": ("snapshot:snapshot", "Save, check and restore snapshots."),
     "state": ("dump:state", "Print the state in a member's data directory."),

@@ -1,23 +1,107 @@
-"""backup undelete."""
+"""rollback, and backup undelete."""
 
-from collections import Counter
+import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any
 
 import click
-from kvclient.client import Client
-from kvclient.keys import as_bytes
+from kvclient.output.printer import UnsupportedFormatError
 
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Point
+from kvtools.backup.rollback.plan import Mode, Outcome
+from kvtools.backup.rollback.sources import Past
 from kvtools.ctl.app import KvctlCommand
-from kvtools.ctl.archive_options import SCRATCH, print_result, with_archive, with_point
-from kvtools.ctl.session import session
-from kvtools.ctl.snapshot import progress
+from kvtools.ctl.archive_options import (
+    GENERATION,
+    SCRATCH,
+    opened_archive,
+    print_result,
+    store_options,
+    with_archive,
+    with_point,
+)
+from kvtools.ctl.rollback_job import Job
+from kvtools.ctl.session import CommandFailedError, session
+from kvtools.ctl.values import TIME
 
-if TYPE_CHECKING:
-    from kvtools.backup.archive import Archive
-    from kvtools.backup.catalog import Point
+__all__ = ["rollback", "undelete"]
 
-__all__ = ["undelete"]
+_WORDS = {
+    Outcome.MISSING: "put back",
+    Outcome.OVERWRITTEN: "overwritten",
+    Outcome.REMOVED: "removed",
+    Outcome.UNCHANGED: "unchanged",
+    Outcome.LEASE_ENDED: "left out because the lease has ended",
+    Outcome.CHANGED: "changed meanwhile",
+    Outcome.REFUSED: "refused",
+}
+_OTHER_HISTORY = click.option(
+    "--allow-other-history",
+    is_flag=True,
+    help="Use the archive even if it isn't proven to be of this cluster, or of the one it was restored from.",
+)
+
+
+@click.command("rollback", cls=KvctlCommand)
+@click.argument("prefix")
+@click.option(
+    "--to", "time_ms", type=TIME, help="The time to go back to: 14:02, 10m or 2026-12-24T14:02:00Z."
+)
+@click.option("--revision", "--rev", type=click.IntRange(min=1), help="The revision to go back to.")
+@click.option("-y", "--yes", is_flag=True, help="Don't ask before writing.")
+@click.option("--dry-run", is_flag=True, help="Only show the difference.")
+@click.option("--values", "shows_values", is_flag=True, help="Print the values too.")
+@click.option(
+    "--keep-changes-after",
+    type=click.IntRange(min=1),
+    metavar="REVISION",
+    help="Leave keys alone that were changed after this revision.  [default: the present one]",
+)
+@click.option("--archive", "url", metavar="URL", help="Read the old keys from this backup.")
+@GENERATION
+@store_options
+@_OTHER_HISTORY
+@SCRATCH
+def rollback(
+    prefix: str,
+    time_ms: int | None,
+    revision: int | None,
+    yes: bool,
+    dry_run: bool,
+    shows_values: bool,
+    keep_changes_after: int | None,
+    url: str | None,
+    generation: int | None,
+    allow_other_history: bool,
+    scratch_dir: Path | None,
+    **store: Any,
+) -> None:
+    """Bring the keys that begin with PREFIX back to a time or revision, and remove newer ones.
+
+    This shows the difference, and asks before it writes.  The keys get new revisions.  A key that somebody
+    changes meanwhile is left alone, and the exit status is then 1.  Keys whose lease has ended are left out.
+    """
+    if (time_ms is None) == (revision is None):
+        raise click.UsageError("give either --to or --revision")
+    if url is None and (generation or allow_other_history or any(store.values())):
+        raise click.UsageError("the options for an archive need --archive")
+    if session().write_out not in (None, "simple", "json"):
+        raise UnsupportedFormatError("kvctl rollback has only the output formats simple and json")
+    point = Point(revision, time_ms, generation)
+    with Job(prefix, Mode.ROLLBACK, scratch_dir, shows_values=shows_values) as job:
+        if url is None:
+            past = job.read_history(point)
+        else:
+            with opened_archive(url, **store) as archive:
+                past = job.read_archive(archive, point, allows_other_history=allow_other_history or dry_run)
+        job.seen_revision = keep_changes_after or job.seen_revision
+        job.compare(past)
+        job.show()
+        if job.writes and not dry_run:
+            _confirm(job, prefix, past, asks=not yes)
+            job.write(was_shown=True)
+    _report(job, past.revision, is_dry_run=dry_run)
 
 
 @click.command("undelete", cls=KvctlCommand)
@@ -27,40 +111,83 @@ __all__ = ["undelete"]
 @click.option("--apply", "applies", is_flag=True, help="Write the keys.  Without this, it is a dry run.")
 @click.option("--overwrite", is_flag=True, help="Also put back the old values of keys that exist.")
 @click.option("--values", "shows_values", is_flag=True, help="Print the old values too.")
+@_OTHER_HISTORY
 @SCRATCH
 def undelete(
-    archive: "Archive",
-    point: "Point",
+    archive: Archive,
+    point: Point,
     prefix: str,
     applies: bool,
     overwrite: bool,
     shows_values: bool,
+    allow_other_history: bool,
     scratch_dir: Path | None,
 ) -> None:
     """Show the keys that PREFIX had at a time or revision, and put the missing ones back into the cluster.
 
     The keys get new revisions.  Nothing is deleted, and keys whose lease has ended are left out.
     """
-    from base64 import b64encode
-
-    from kvtools.backup.undelete import Outcome, keys_at, put_back
-
-    with progress("snapshot") as report:
-        revision, pairs = keys_at(archive, point, as_bytes(prefix), scratch=scratch_dir, on_progress=report)
-    counts = Counter[Outcome]()
-
-    async def work(client: Client) -> None:
-        async for pair, outcome in put_back(client, pairs, overwrites=overwrite, is_dry_run=not applies):
-            counts[outcome] += 1
-            shown = {"key": pair.key} | ({"value": pair.value} if shows_values else {})
-            text = " ".join(data.hex() if session().is_hex else repr(data)[2:-1] for data in shown.values())
-            encoded = {name: b64encode(data).decode() for name, data in shown.items()}
-            print_result(f"{outcome:<12}{text}", outcome=outcome, **encoded)
-
-    session().run(work)
-    written = counts[Outcome.MISSING] + counts[Outcome.OVERWRITTEN]
-    summary = f"{written} of the {len(pairs)} keys of revision {revision}"
+    mode = Mode.OVERWRITE if overwrite else Mode.UNDELETE
+    with Job(prefix, mode, scratch_dir, shows_values=shows_values) as job:
+        past = job.read_archive(archive, point, allows_other_history=allow_other_history or not applies)
+        job.compare(past)
+        if applies:
+            job.write(was_shown=False)
+        else:
+            job.show()
+    summary = f"{job.writes} of the {job.counts.total()} keys of revision {past.revision}"
     text = f"Put back {summary}." if applies else f"This was a dry run. --apply would put back {summary}."
-    if not written and point.revision is None and point.time_ms is None:
+    if not job.writes and point.is_latest:
         text += " That is the archive's latest state. To go back before a deletion, add --time or --revision."
-    print_result(text, revision=revision, keys=len(pairs), put_back=written, dry_run=not applies)
+    print_result(
+        text, revision=past.revision, keys=job.counts.total(), put_back=job.writes, dry_run=not applies
+    )
+    if refused := job.counts[Outcome.REFUSED]:
+        raise CommandFailedError(f"the cluster has refused {refused} of the keys")
+
+
+def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
+    if count := job.removed_with_lease:
+        text = f"this removes keys that have a lease ({count}). They may be locks that programs still hold"
+        click.echo(f"Warning: {text}", err=True)
+    if asks:
+        what = repr(prefix) if prefix else "ALL keys"
+        click.echo(
+            f"Roll {what} back to revision {past.revision} ({_tally(job)})? [y/N] ", nl=False, err=True
+        )
+        answer = sys.stdin.buffer.readline()
+        if not (answer and sys.stdin.isatty()):
+            click.echo(err=True)
+        if answer.strip().lower() not in (b"y", b"yes"):
+            raise CommandFailedError("nothing was written" + ("" if answer else ". In a script, add --yes"))
+    # Said now, because a killed process can't say it, and `--to 10m` will mean another time.
+    options = f"--revision {past.revision} --keep-changes-after {job.seen_revision}"
+    if past.generation:
+        options += f" --generation {past.generation}"
+    click.echo(f"If this is interrupted, repeat it without --to, and with {options}", err=True)
+
+
+def _report(job: Job, revision: int, *, is_dry_run: bool) -> None:
+    left = job.counts[Outcome.CHANGED] + job.counts[Outcome.REFUSED]
+    if is_dry_run:
+        text = f"This was a dry run. From revision {job.seen_revision} back"
+    elif left:
+        text = "Partly rolled back"
+    else:
+        text = "Rolled back" if job.writes else "Nothing to roll back"
+    print_result(
+        f"{text} to revision {revision}: {_tally(job)}.",
+        revision=revision,
+        from_revision=job.seen_revision,
+        outcomes={outcome: job.counts[outcome] for outcome in Outcome},
+        dry_run=is_dry_run,
+    )
+    if left:
+        raise CommandFailedError(
+            f"the rollback is incomplete: see the keys shown as changed or refused ({left})"
+        )
+
+
+def _tally(job: Job) -> str:
+    parts = [f"{job.counts[outcome]} {words}" for outcome, words in _WORDS.items() if job.counts[outcome]]
+    return ", ".join(parts) or "the prefix has no keys, and had none"

@@ -1,0 +1,120 @@
+"""Compares an earlier state of a prefix with the present one, and decides what happens to each key."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable, Iterator
+from contextlib import aclosing
+from enum import Enum, StrEnum, auto
+from typing import Final, NamedTuple
+
+from kvclient.client import Client
+from kvnode.pb.kv_pb2 import KeyValue
+
+from kvtools.backup.rollback.sources import read_prefix
+from kvtools.backup.rollback.spool import batched
+
+__all__ = ["WRITES", "Mode", "Outcome", "Step", "check_leases", "decide", "plan"]
+
+
+class Mode(Enum):
+    #: Put back the missing keys.
+    UNDELETE = auto()
+    #: Also put back the old values of keys that exist.
+    OVERWRITE = auto()
+    #: Also put back their old leases, and remove newer keys.
+    ROLLBACK = auto()
+
+
+class Outcome(StrEnum):
+    """What happens to a key.  Only the first three write it."""
+
+    MISSING = "missing"
+    OVERWRITTEN = "overwrite"
+    REMOVED = "remove"
+    UNCHANGED = "unchanged"
+    CHANGED = "changed"
+    #: Without its lease, nothing would delete the key again.
+    LEASE_ENDED = "lease-ended"
+    REFUSED = "refused"
+
+
+WRITES: Final = frozenset({Outcome.MISSING, Outcome.OVERWRITTEN, Outcome.REMOVED})
+
+
+class Step(NamedTuple):
+    """What happens to one key.  The value and the lease are the old ones, unless the key is removed."""
+
+    outcome: Outcome
+    key: bytes
+    value: bytes
+    lease_id: int
+    #: The key's mod revision when it was compared; 0 if it was missing.
+    seen_revision: int = 0
+    #: The value that gets overwritten.
+    seen_value: bytes = b""
+    #: Why the cluster has refused the write.
+    reason: str = ""
+
+    def size_bytes(self) -> int:
+        """A transaction has the key twice: it compares the key, and writes it."""
+        return 2 * len(self.key) + len(self.value) + len(self.seen_value)
+
+
+async def plan(
+    client: Client, prefix: bytes, past: Iterator[KeyValue], revision: int, mode: Mode
+) -> AsyncGenerator[list[Step], None]:
+    """Yield the steps from the cluster's state at ``revision`` back to ``past``, in key order."""
+    join = _Join(past, mode)
+    async with aclosing(read_prefix(client, prefix, revision)) as pages:
+        async for page in pages:
+            for batch in batched(join.steps(page.kvs), Step.size_bytes):
+                yield await check_leases(client, batch)
+    for batch in batched(join.missing(), Step.size_bytes):
+        yield await check_leases(client, batch)
+
+
+def decide(old: KeyValue, now: KeyValue | None, mode: Mode) -> Step:
+    """Return the step for a key of the earlier state, assuming that its lease still exists."""
+    value = old.value
+    if now is None:
+        return Step(Outcome.MISSING, old.key, value, old.lease)
+    if now.value == value and (now.lease == old.lease or mode is not Mode.ROLLBACK):
+        return Step(Outcome.UNCHANGED, old.key, value, old.lease)
+    if mode is Mode.UNDELETE:
+        return Step(Outcome.CHANGED, old.key, value, old.lease)
+    return Step(Outcome.OVERWRITTEN, old.key, value, old.lease, now.mod_revision, now.value)
+
+
+async def check_leases(client: Client, steps: list[Step]) -> list[Step]:
+    """Return the steps, with LEASE_ENDED for the puts whose lease is gone."""
+    puts = (Outcome.MISSING, Outcome.OVERWRITTEN)
+    ids = list({step.lease_id for step in steps if step.lease_id and step.outcome in puts})
+    leases = await asyncio.gather(*map(client.lease.time_to_live, ids))
+    ended = {lease_id for lease_id, lease in zip(ids, leases, strict=True) if not lease.grantedTTL}
+    return [
+        step._replace(outcome=Outcome.LEASE_ENDED)
+        if step.lease_id in ended and step.outcome in puts
+        else step
+        for step in steps
+    ]
+
+
+class _Join:
+    """Walks the old pairs in step with the present ones."""
+
+    def __init__(self, past: Iterator[KeyValue], mode: Mode) -> None:
+        self._past, self._mode = past, mode
+        self._old = next(past, None)
+
+    def steps(self, present: Iterable[KeyValue]) -> Iterator[Step]:
+        for now in present:
+            yield from self.missing(before=now.key)
+            if self._old is not None and self._old.key == now.key:
+                yield decide(self._old, now, self._mode)
+                self._old = next(self._past, None)
+            elif self._mode is Mode.ROLLBACK:
+                yield Step(Outcome.REMOVED, now.key, now.value, now.lease, now.mod_revision)
+
+    def missing(self, before: bytes | None = None) -> Iterator[Step]:
+        while self._old is not None and (before is None or self._old.key < before):
+            yield decide(self._old, None, self._mode)
+            self._old = next(self._past, None)

@@ -1,0 +1,60 @@
+"""Keeps a long sequence in a temporary file."""
+
+import os
+import pickle
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final, Generic, Self, TypeVar
+
+__all__ = ["Spool", "batched"]
+
+T = TypeVar("T")
+
+#: A batch fits into one transaction with the default limits: --max-txn-ops is 128, and --max-request-bytes
+#: 1.5 MiB.  It has far fewer bytes than that, because other clients' writes wait behind it.
+_BATCH_ITEMS: Final = 128
+_BATCH_BYTES: Final = 256 << 10
+
+
+def batched(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+    """Yield the items in batches.  A large item is alone in its batch."""
+    batch: list[T] = []
+    total_bytes = 0
+    for item in items:
+        size_bytes = size_of(item)
+        if batch and (len(batch) == _BATCH_ITEMS or total_bytes + size_bytes > _BATCH_BYTES):
+            yield batch
+            batch, total_bytes = [], 0
+        batch.append(item)
+        total_bytes += size_bytes
+    if batch:
+        yield batch
+
+
+class Spool(Generic[T]):
+    """Batches of items in a file without a name, so that a killed process leaves no values behind."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 - `__exit__` closes it
+        #: Where the next batch will begin.
+        self.end = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._file.close()
+
+    def append(self, batch: list[T]) -> None:
+        self._file.seek(0, os.SEEK_END)
+        pickle.dump(batch, self._file)
+        self.end = self._file.tell()
+
+    def read(self, start: int = 0, end: int | None = None) -> Iterator[T]:
+        """Yield the items between two former values of `end`.  Several readers may take turns."""
+        while start < (self.end if end is None else end):
+            self._file.seek(start)
+            batch = pickle.load(self._file)
+            start = self._file.tell()
+            yield from batch

@@ -1,0 +1,113 @@
+"""Carries out a plan.  Each transaction writes its keys only if they are still as the plan saw them."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import (
+    AuthenticationFailedError,
+    KvClientError,
+    LeaseNotFoundError,
+    NoSpaceError,
+    PermissionDeniedError,
+    was_refused,
+)
+from kvclient.methods import TXN
+from kvclient.txn import compare_lease, compare_mod, compare_value, op_get
+from kvnode.pb.rpc_pb2 import Compare, TxnRequest
+from kvnode.status import StatusCode
+
+from kvtools.backup.rollback.plan import WRITES, Outcome, Step
+from kvtools.backup.rollback.spool import batched
+
+__all__ = ["write", "write_batch"]
+
+#: So many transactions are under way at a time, so that the cluster's disks don't wait for this program.
+_IN_FLIGHT: Final = 4
+#: How often a transaction is sent again after an unclear answer, as in an election.
+_RETRIES: Final = 3
+
+
+async def write(client: Client, steps: Iterable[Step]) -> AsyncGenerator[list[Step], None]:
+    """Write the steps in batches.  Yield them in order, with the outcomes that they have really had."""
+    running: deque[asyncio.Task[list[Step]]] = deque()
+    try:
+        for batch in batched(steps, Step.size_bytes):
+            running.append(asyncio.create_task(write_batch(client, batch)))
+            if len(running) == _IN_FLIGHT:
+                yield await running.popleft()
+        while running:
+            yield await running.popleft()
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+
+
+async def write_batch(client: Client, steps: list[Step]) -> list[Step]:
+    """Write the steps in one transaction.  If a key or a limit is in the way, write each half by itself."""
+    writes = [step for step in steps if step.outcome in WRITES]
+    try:
+        if not writes or await _commit(client, _request(writes)) or await _are_done(client, writes):
+            return steps
+        outcome, reason = Outcome.CHANGED, ""
+    except LeaseNotFoundError:
+        outcome, reason = Outcome.LEASE_ENDED, ""
+    except KvClientError as error:
+        if not _depends_on_batch(error, writes):
+            raise
+        outcome, reason = Outcome.REFUSED, error.text
+    if len(writes) == 1:
+        return [
+            step._replace(outcome=outcome, reason=reason) if step is writes[0] else step for step in steps
+        ]
+    half = len(steps) // 2
+    return await write_batch(client, steps[:half]) + await write_batch(client, steps[half:])
+
+
+def _request(writes: list[Step]) -> TxnRequest:
+    # Built in place, because the functions of kvclient.txn would copy each value twice more.
+    request, by_mod = TxnRequest(), Compare.MOD
+    for step in writes:
+        request.compare.add(key=step.key, target=by_mod, mod_revision=step.seen_revision)
+        if step.outcome is Outcome.REMOVED:
+            request.success.add().request_delete_range.key = step.key
+        else:
+            put = request.success.add().request_put
+            put.key, put.value, put.lease = step.key, step.value, step.lease_id
+    return request
+
+
+async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) -> bool:
+    try:
+        return (await client.call(TXN, request)).succeeded
+    except KvClientError as error:
+        if not (error.is_maybe_applied and retries):
+            raise
+    # If the first one was applied, the comparisons of this one fail.
+    return await _commit(client, request, retries - 1)
+
+
+async def _are_done(client: Client, writes: list[Step]) -> bool:
+    """Return whether the keys are as they should be, after a lost answer or an interrupted run."""
+    puts = [step for step in writes if step.outcome is not Outcome.REMOVED]
+    gone = [compare_mod(step.key, "=", 0) for step in writes if step.outcome is Outcome.REMOVED]
+    values = [compare_value(step.key, "=", step.value) for step in puts]
+    leases = [compare_lease(step.key, "=", step.lease_id) for step in puts]
+    read = [op_get(writes[0].key, keys_only=True)]  # Without a read, the comparisons are not linearizable.
+    return (await client.txn(gone + values, read)).succeeded and (await client.txn(leases, read)).succeeded
+
+
+def _depends_on_batch(error: KvClientError, writes: list[Step]) -> bool:
+    """Return whether the cluster may take other keys, or fewer of them."""
+    if isinstance(error, PermissionDeniedError):
+        # To use a lease, one must be allowed to write all its keys, also those outside the prefix.
+        return any(step.lease_id and step.outcome is not Outcome.REMOVED for step in writes)
+    is_limit = error.code in (StatusCode.INVALID_ARGUMENT, StatusCode.RESOURCE_EXHAUSTED)
+    return (
+        is_limit
+        and not isinstance(error, NoSpaceError | AuthenticationFailedError)
+        and not was_refused(error.text)
+    )
