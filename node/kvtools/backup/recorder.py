@@ -110,7 +110,8 @@ class Recorder:
         end = end._replace(number=catalog.last_number)
         if self._claim is None:
             former = max(catalog.notes(Claim), default=None)
-            self._claim, end = await in_thread(partial(take_over, archive, header.cluster_id, end, former))
+            taken = await in_thread(partial(take_over, archive, header.cluster_id, end, former))
+            self._claim, end = taken
         guard = Guard(client, archive, header.cluster_id, self._claim)
         await guard.note_origin(end.last, 0)
         return SegmentWriter(archive, header.cluster_id, end, guard=guard, idle_s=self._settings.idle_s)
@@ -182,6 +183,8 @@ class Recorder:
             # A restore to a time can't get past the changes that have the wrong times.
             logger.warning("the clock was set back; taking a new snapshot")
             self._needs_snapshot.set()
+        if status.snapshot and former.time_ms <= status.snapshot.time_ms < writer.stored.time_ms:
+            await status.refresh(self._archive)  # the last listing has a gap before that snapshot
         # The shown window grows again once a hole has ended and is listed.
         if writer.hole_number < writer.stored.number:
             if writer.hole_number:

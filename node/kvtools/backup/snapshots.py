@@ -8,6 +8,7 @@ from typing import Final
 
 from kvclient.client import Client
 from kvclient.errors import CompactedError, KvClientError
+from kvclient.history import NoHistoryError
 from kvclient.maintenance import SnapshotChunk
 from kvclient.pinned import pinned
 from kvnode.backup.changes import Hash
@@ -16,7 +17,7 @@ from kvnode.storage.snapshots import SnapshotReader
 
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Snapshot
-from kvtools.backup.clock import PRECISION_MS, steady
+from kvtools.backup.clock import PRECISION_MS, end_of_second, steady
 from kvtools.backup.cluster_clock import ClusterClock
 from kvtools.backup.generations import Witness, join
 from kvtools.backup.notes import Origin
@@ -50,7 +51,7 @@ async def take_snapshot(
 
 async def _save(client: Client, archive: Archive, catalog: Catalog, on_progress: Progress) -> Snapshot:
     await (clock := ClusterClock()).adjust(client)
-    asked_ms, before = clock.now_ms(), await current(client)
+    before, asked_ms = await current(client), clock.now_ms()
     number = max((each.number for each in (*catalog.snapshots, *catalog.snapshot_data)), default=0) + 1
     former_ms = max((each.time_ms for each in catalog.snapshots[-1:]), default=0)
     async with aclosing(client.maintenance.snapshot()) as chunks:
@@ -62,8 +63,12 @@ async def _save(client: Client, archive: Archive, catalog: Catalog, on_progress:
         header = reader.header
         if header is None or header.cluster_id != before.cluster_id or header.revision < before.revision:
             raise BackupError(f"the snapshot of {first.endpoint} is behind the cluster; try again")
-        # The snapshot may have waited for a process that was frozen.
-        time_ms = min(clock.now_ms(), asked_ms + PRECISION_MS)
+        if (time_ms := clock.now_ms()) > asked_ms + PRECISION_MS:
+            # This process may have stalled before the snapshot began, or after it.
+            made_ms = (
+                asked_ms if header.revision == before.revision else await _made_by(client, header.revision)
+            )
+            time_ms = min(time_ms, max(asked_ms, made_ms or time_ms))
         snapshot = Snapshot(header.revision, number, catalog.last_number, steady(time_ms, former_ms))
         queue: asyncio.Queue[bytes | Exception] = asyncio.Queue(4)
         loop = asyncio.get_running_loop()
@@ -102,6 +107,14 @@ async def ask_hash(client: Client, endpoint: str | None, revision: int) -> Hash 
     except CompactedError:
         return None
     return Hash(revision, answer.compact_revision, answer.hash)
+
+
+async def _made_by(client: Client, revision: int) -> int:
+    """Return a time shortly after a revision was made, or 0 if the cluster doesn't know."""
+    with suppress(NoHistoryError):
+        for stamp in await client.history.stamps(revision, revision):
+            return stamp.time_ms and end_of_second(stamp.time_ms)
+    return 0
 
 
 async def _identify(client: Client, archive: Archive, revision: int) -> tuple[Hash | None, int]:
