@@ -58,8 +58,6 @@ nav:
           - Solve problems: docs/guides/solve-problems.md
       - Backups:
           - Back up and restore: docs/guides/back-up-and-restore.md
-          - Scheduled backups: docs/guides/scheduled-backups.md
-          - Continuous backups: docs/guides/continuous-backups.md
       - Moves and standbys:
           - Move, or keep a standby: docs/guides/move.md
   - Reference:

@@ -36,7 +36,7 @@ ON_KUBERNETES = (
     "helm install demo charts/kvstore -f store-values.yaml",
     # monitor.md
     "kubectl get kvcluster -o wide",
-    # scheduled-backups.md, which tests/e2e/test_9_backups.py runs
+    # the blocks of back-up-and-restore.md that tests/e2e/test_9_backups.py runs
     "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",
     "kubectl annotate kvcluster demo --overwrite kvcluster.dev/backup-now=before-upgrade",
     "kubectl wait kvcluster/demo --for=condition=Ready --timeout=10m",

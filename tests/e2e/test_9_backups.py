@@ -1,6 +1,7 @@
-"""The guide to scheduled backups, with its own manifests and commands. Its cluster is ``kept`` here."""
+"""The guide to backups, with its own manifests and commands. Its cluster is ``kept`` here."""
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -15,9 +16,11 @@ from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.release import Release
 from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY, S3Server
 from kvtest.e2e.timeline import Timeline
+from kvtools.backup.catalog import time_text
 from kvtools.stores import Key
 
 NAME = "kept"
+OUTAGE_S = 60
 WRITER = """
 import itertools, sys, time
 import kvclient
@@ -36,7 +39,7 @@ for number in itertools.count():
 
 
 def guide(language: str) -> list[str]:
-    found = (one for one in blocks(language) if one.document == "docs/guides/scheduled-backups.md")
+    found = (one for one in blocks(language) if one.document == "docs/guides/back-up-and-restore.md")
     return [one.text.replace("demo", NAME) for one in found]
 
 
@@ -90,8 +93,8 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     timeline: Timeline,
     replicas: int,
 ):
-    first, second = (yaml.safe_load(text)["spec"] | {"replicas": replicas} for text in guide("yaml"))
-    wait_for_backup, back_up_now, wait_for_restore = guide("sh")
+    first, second = (yaml.safe_load(text)["spec"] | {"replicas": replicas} for text in guide("yaml")[:2])
+    wait_for_backup, back_up_now, wait_for_restore = guide("sh")[:3]
     first["backup"]["target"]["s3"] = second["backup"]["target"]["s3"] = bucket
     restore = second["bootstrap"]["restore"]
     restore["archive"] = {"s3": bucket, "folder": f"{doomed.namespace}/{NAME}"}
@@ -110,12 +113,42 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
         shell(doomed, wait_for_backup)
     source.wait_settled(replicas, 180)
     eventually("the writer writes", lambda: acknowledged()[0], 120)
+    with timeline.step(f"... no archiver for {OUTAGE_S} s"):
+        source.pause(True)
+        doomed.kubectl(
+            "wait",
+            f"kvcluster/{NAME}",
+            f"--for=jsonpath={{.status.observedGeneration}}={source.resource()['metadata']['generation']}",
+            "--timeout=50s",
+        )
+        archiver = ("statefulset", f"{NAME}-archiver")
+        doomed.patch(*archiver, {"spec": {"replicas": 0}})
+        eventually("the archiver is gone", lambda: not doomed.find("pod", f"{NAME}-archiver-0"), 120)
+        stopped_s = acknowledged()[1]
+        eventually("the outage is over", lambda: acknowledged()[1] > stopped_s + OUTAGE_S, OUTAGE_S + 120)
+        assert not doomed.find("pod", f"{NAME}-archiver-0")
+        doomed.patch(*archiver, {"spec": {"replicas": 1}})
+        source.pause(False)
     with timeline.step("... a snapshot on request"):
         shell(doomed, back_up_now)
     shown, count = source.resource()["status"]["backup"], acknowledged()[0]
     eventually("writes that no snapshot has", lambda: acknowledged()[0] > count + 20, 120)
     known = files(s3, shown["folder"])
     eventually("some are archived", lambda: len(files(s3, shown["folder"])) > len(known), 120)
+    with timeline.step("... restored to the middle of the outage") as notes:
+        middle, middle_ms = Cluster(kubernetes=doomed, name="middle"), int(1000 * (stopped_s + OUTAGE_S / 2))
+        point = {"archive": restore["archive"], "time": time_text(middle_ms)}
+        middle.create(replicas=1, storage=first["storage"], bootstrap={"restore": point})
+        middle.wait_settled(1, 180)
+        has = doomed.execute("middle-0", "kvctl", "get", "/", "--prefix").split()[1::2]
+        sent = re.findall(r"(?m)^\d+ ([\d.]+)$", workload.kubectl("logs", "kept-writer"))
+        assert has == sent[: len(has)]
+        # The first missing write was acknowledged before the one after it was sent.
+        assert float(has[-1]) <= middle_ms / 1000 < float(sent[len(has) + 1]) + 1
+        notes.append(
+            f"{len(has)} writes, the last {middle_ms / 1000 - float(has[-1]):.2f} s before that time"
+        )
+    assert "gaps" not in source.resource()["status"]["backup"]
 
     doomed.kubectl("delete", "namespace", doomed.namespace, "--wait=false")
     eventually("its pods are gone", lambda: not doomed.list("pods"), 180)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from kvclient.client import Client
 from kvclient.sync import Client as SyncClient
+from kvnode.storage.keyspace import user_key
 from kvtest.archives import QUICK, archiving, caught_up, until
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, MemberProcess
@@ -17,6 +18,7 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Point
 from kvtools.backup.generations import check_cluster
+from kvtools.backup.restoring import replayed
 from kvtools.backup.retention import Retention
 from kvtools.backup.undelete import keys_at
 from kvtools.backup.verify import prove
@@ -134,6 +136,20 @@ async def test_a_running_archiver_notices_a_rolled_back_disk_with_the_same_last_
     assert keys(archive, generation=2) == "more new same shared"
     assert await check_cluster(client, archive, 1, 2) is None
     assert await check_cluster(client, archive, 1, 4) is not None
+
+
+async def test_a_rolled_back_disk_with_as_many_changes_of_users_gives_its_own(
+    member: MemberProcess, client: Client, archive: Archive
+) -> None:
+    copy = copy_disk(member)
+    for name in ("lost", "present"):
+        replace_disk(member, copy)
+        await client.get("reconnect")
+        await client.auth.add_user(name, None)
+        async with archiving(client, archive) as archiver:
+            await caught_up(archiver)
+    users = replayed(archive, Point(), lambda replay, _: replay.users)
+    assert (user_key("lost") in users, user_key("present") in users) == (False, True)
 
 
 async def test_only_terms_prove_a_history_that_is_compacted(

@@ -124,6 +124,14 @@ async def test_a_failing_backup_shows_in_kubectl_get(
     assert reasons(world) == ("AllGood", "BackedUp")
 
 
+async def test_the_lag_grows_while_the_archiver_tells_nothing() -> None:
+    world = await backed_up()
+    world.archiver.overrides = {"location": ""}
+    for lag_s in (100, 200):
+        await run(world, 1, 100)
+        assert world.status()["backup"]["lagSeconds"] >= lag_s
+
+
 async def test_a_failed_proof_shows_until_one_succeeds() -> None:
     world = await backed_up()
     world.archiver.overrides = {"errors": {"proof": "a file is damaged"}}

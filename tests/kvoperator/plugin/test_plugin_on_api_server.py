@@ -279,6 +279,15 @@ def test_the_archive_of_a_lost_cluster_is_restored_to_a_time(apps: Namespace) ->
     }
 
 
+def test_a_restore_is_refused_in_a_gap_and_if_its_generation_is_open(apps: Namespace) -> None:
+    apps.cluster(backup={"target": {"pvc": {"claimName": "files"}}})
+    gap = {"from": "2026-12-24T14:01:00Z", "to": "2026-12-24T14:03:00Z"}
+    apps.report(backup={"folder": "apps/demo/1f", "generation": 2, "gaps": [gap]})
+    assert "Choose one with --generation" in apps.fails("restore second -c demo")
+    assert f"{gap['from']}, {gap['to']}" in apps.fails("restore second -c demo --time 2026-12-24T14:02:00Z")
+    assert "apps/demo/1f/generation-1" in apps.succeeds("restore second -c demo --generation 1 --dry-run")
+
+
 def test_a_report_is_private_and_overwrites_nothing(apps: Namespace, tmp_path: Path) -> None:
     apps.cluster()
     permissions = [{"prefix": "/hidden/", "access": "Read"}]
