@@ -80,6 +80,11 @@ class Cut:
             replay.replace_users(records)
         return None
 
+    def last_poll_before_end(self, replay: Replay) -> Change | None:
+        """Return the last poll, if the cluster has users and no poll follows the replay's revision."""
+        is_unpolled = not self._later_polls and self._progress.revision < replay.revision
+        return self._progress if is_unpolled and auth_state(replay.users) != auth_state({}) else None
+
     def _includes(self, revision: int, time_ms: int, replay: Replay) -> bool:
         """Return whether the point has a change of users that came after this revision."""
         if revision == replay.revision and self._point.time_ms is not None:

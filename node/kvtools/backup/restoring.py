@@ -138,6 +138,12 @@ def replayed(
             with replay_of(files, window, cut, scratch, on_progress) as replay:
                 if needs_users and (doubt := cut.settle_users(replay)):
                     _report_unknown_users(point, doubt, replay.revision)
+                elif needs_users and (poll := cut.last_poll_before_end(replay)):
+                    logger.warning(
+                        "users and roles were last read at %s, at revision %d; later changes are missing",
+                        time_text(poll.time_ms),
+                        poll.revision,
+                    )
                 result = use(replay, window)
         except DamagedFileError as error:
             # Retention may have replaced the snapshot meanwhile.

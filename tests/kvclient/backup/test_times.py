@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.client import Client
+from kvnode.backup.changes import Change, Kind
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.storage.keyspace import user_key
 from kvtest.archives import archiving, caught_up, until
@@ -16,7 +17,9 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Point, time_text
 from kvtools.backup.restoring import restore_file
+from kvtools.backup.segments import SegmentWriter
 from kvtools.backup.window import HoleError
+from kvtools.changes.reader import events_at, now_ms
 from kvtools.stores.folder import Folder
 
 pytestmark = pytest.mark.slow
@@ -150,3 +153,18 @@ async def test_users_that_changed_in_an_outage_are_placed_or_reported(
         restored(archive, between)
     ((from_ms, to_ms),) = archive.catalog().gaps()
     assert from_ms < between.time_ms < to_ms
+
+
+async def test_a_restore_says_that_no_poll_follows_its_last_write(
+    client: Client, archive: Archive, caplog: pytest.LogCaptureFixture
+) -> None:
+    await client.auth.add_user("somebody", None)
+    await catch_up(client, archive)
+    polled = restored(archive, Point())
+    assert "last read" not in caplog.text
+    catalog, revision = archive.catalog(), await put(client)
+    writer = SegmentWriter(archive, catalog.cluster_id, catalog.last_segment)
+    await writer.add(Change(Kind.EVENTS, revision, now_ms(), await events_at(client, revision)))
+    await writer.flush()
+    assert restored(archive, Point()) == revision
+    assert f"at revision {polled}; later changes are missing" in caplog.text
