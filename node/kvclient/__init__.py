@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from kvclient.keys import KeyRange, everything, from_key, prefix
     from kvclient.lock import Mutex
     from kvclient.mirror import Mirror
+    from kvclient.pinned import ConnectionLostError
     from kvclient.records import Change, Record
     from kvclient.session import Session
     from kvclient.sync import Client, Lease, Lock, Watch
@@ -61,6 +62,7 @@ __all__ = [
     "ClientClosedError",
     "CompactedError",
     "ConnectionFailedError",
+    "ConnectionLostError",
     "Credentials",
     "Election",
     "ForkError",
@@ -102,6 +104,7 @@ __all__ = [
 _MODULES = {
     "Change": "records",
     "Client": "_compat.either",
+    "ConnectionLostError": "pinned",
     "Credentials": "tokens",
     "Election": "election",
     "KeyRange": "keys",
@@ -122,7 +125,7 @@ _MODULES = {
     "prefix": "keys",
 }
 
-sys.meta_path.append(MovedModules())
+sys.meta_path.insert(0, MovedModules())
 
 
 def __getattr__(name: str) -> object:

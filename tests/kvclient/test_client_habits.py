@@ -168,7 +168,8 @@ async def test_any_awaited_call_makes_the_client_asynchronous(single: ClusterPro
 
     for first in (lambda client: client.range(space), lambda client: client.lease.list()):
         client = Client(single.endpoints, timeout_s=30)
-        await first(client)
+        with pytest.warns(DeprecationWarning, match="awaiting"):
+            await first(client)
         assert await wrapped(client.get(space)) is None
         await client.close()
 

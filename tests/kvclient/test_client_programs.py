@@ -44,3 +44,9 @@ def test_signal_handlers_and_finalizers_can_call_a_client(single: ClusterProcess
 @pytest.mark.parametrize("forks", [3, pytest.param(200, marks=pytest.mark.nightly)])
 def test_a_client_works_on_both_sides_of_a_fork(single: ClusterProcesses, space: str, forks: int) -> None:
     run(PROGRAMS / "forks.py", single.endpoints[0], space, forks)
+
+
+def test_a_leftover_folder_does_not_hide_a_moved_package(tmp_path: Path) -> None:
+    (tmp_path / "cli" / "__pycache__").mkdir(parents=True)
+    setup = "import sys, kvclient; kvclient.__path__.append(sys.argv[1])"
+    run("-c", f"{setup}; from kvclient.cli import main; print('done')", tmp_path)

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
 from types import ModuleType
 
@@ -31,13 +31,19 @@ _MOVED = {
 
 
 class MovedModules:
-    """A finder and loader for the end of ``sys.meta_path``, so it sees only paths that have no file."""
+    """A finder and loader for the released paths that have no file.
+
+    It comes first in ``sys.meta_path``.  An updated checkout keeps the old folders for their ``__pycache__``,
+    and Python would import them as empty packages.
+    """
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None, /
     ) -> ModuleSpec | None:
         present = _present_path(name)
-        spec = find_spec(present) if present else None
+        if not present or getattr(PathFinder.find_spec(name, path), "origin", None):
+            return None
+        spec = find_spec(present)
         if spec is None:
             return None
         is_package = spec.submodule_search_locations is not None
