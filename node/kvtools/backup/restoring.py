@@ -163,6 +163,9 @@ def replayed(
         else:
             for problem in damaged.values():
                 logger.warning("%s; the restore has done without it", problem)
+            if damaged and point.time_ms is None and replay.revision == window.last_revision:
+                text = "any changes of users, roles or leases after %s are missing"
+                logger.warning(text, time_text(window.last_time_ms))
             return result
 
 

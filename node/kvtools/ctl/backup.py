@@ -163,12 +163,21 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
     """
     from kvtools.backup.catalog import Point
     from kvtools.backup.verify import prove
+    from kvtools.changes.errors import BackupError
 
     catalogs = [archive.catalog_for(Point(generation=generation))] if generation else _generations(archive)
-    lines, total = [], 0
+    lines, total, has_failed = [], 0, False
     for catalog in catalogs:
-        with progress("snapshot") as report:
-            files, revision, found = prove(archive, catalog=catalog, scratch=scratch_dir, on_progress=report)
+        label = f"Generation {catalog.generation}: " if catalogs[-1].generation > 1 else ""
+        try:
+            with progress("snapshot") as report:
+                files, revision, found = prove(
+                    archive, catalog=catalog, scratch=scratch_dir, on_progress=report
+                )
+        except BackupError as error:
+            lines.append(f"{label}{error}")
+            has_failed = True
+            continue
         total += files
         lines.append(
             f"Generation {catalog.generation}: "
@@ -178,6 +187,8 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
             + ". The archive has no hash of the later revisions"
             * (found.revision < revision)
         )
+    if has_failed:
+        raise CommandFailedError("\n".join(lines))
     print_result(
         "\n".join(lines),
         files=total,

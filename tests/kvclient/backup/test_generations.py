@@ -115,6 +115,9 @@ async def test_retention_spares_the_backups_of_a_wiped_cluster(
     assert not file.exists()
     assert "Generation 1 of the archive ends" in call_kvctl([], *restore, "--generation=1").text
     assert "taking the latest state from generation 2" in call_kvctl([], *restore).error_text
+    next(tmp_path.glob("archive/v1-*/snapshots/*.zst")).write_bytes(b"damaged")
+    done = call_kvctl([], "backup", "verify", url)
+    assert (done.code, "Generation 2: Checked" in done.error_text) == (1, True)
 
 
 async def test_a_running_archiver_notices_a_rolled_back_disk_with_the_same_last_write(

@@ -168,3 +168,12 @@ async def test_a_restore_says_that_no_poll_follows_its_last_write(
     await writer.flush()
     assert restored(archive, Point()) == revision
     assert f"at revision {polled}; later changes are missing" in caplog.text
+
+
+async def test_a_restore_from_an_older_snapshot_of_the_revision_warns_of_its_users(
+    client: Client, archive: Archive, caplog: pytest.LogCaptureFixture
+) -> None:
+    older, newer = [await Archiver(client, archive, Settings()).run_once() for _ in range(2)]
+    archive.store.delete(archive.manifest(newer).file)
+    assert restored(archive, Point()) == newer.revision
+    assert f"users, roles or leases after {time_text(older.time_ms)} are missing" in caplog.text
