@@ -180,9 +180,7 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
             continue
         total += files
         lines.append(
-            f"Generation {catalog.generation}: "
-            * (catalogs[-1].generation > 1)
-            + f"Checked {files} files and restored revision {revision}."
+            f"{label}Checked {files} files and restored revision {revision}."
             f" At revision {found.revision}, the hash is the cluster's: {found.value}"
             + ". The archive has no hash of the later revisions"
             * (found.revision < revision)
