@@ -3,6 +3,7 @@
 import argparse
 import itertools
 import random
+import re
 import shutil
 import sys
 import tempfile
@@ -41,13 +42,14 @@ class Hunt:
         else:
             shutil.rmtree(self._directory / name)
 
-    def play_seeds(self, first: int, minutes: float, jobs: int) -> None:
+    def play_seeds(self, first: int, minutes: float, jobs: int, only: str) -> None:
         seeds, deadline_s = itertools.count(first), time.monotonic() + 60 * minutes
 
         def work() -> None:
             while time.monotonic() < deadline_s:
                 seed = next(seeds)
-                self.play(story_of(seed, self.sources), f"seed-{seed}")
+                if re.search(only, story := story_of(seed, self.sources)):
+                    self.play(story, f"seed-{seed}")
 
         with ThreadPoolExecutor(jobs) as pool:
             try:
@@ -91,6 +93,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the first (SEED=)")
     parser.add_argument("--former", type=Path, help="hunt in this checkout of 0.2.0 or later (FORMER=)")
     parser.add_argument("--story", action="append", help="play this instead of random stories (STORY=)")
+    parser.add_argument("--only", default="", help="skip the stories that don't match this pattern")
     parser.add_argument("--jobs", type=int, default=4, help="stories at a time")
     parser.add_argument("--shrink-minutes", type=float, default=3.0, help="time for shortening a failure")
     parser.add_argument("--output", type=Path, default=Path("build/bad-days"), help="for failures' files")
@@ -104,7 +107,7 @@ def main() -> int:
         hunt.play(story, f"story-{number}")
     if not options.story:
         print(f"Seeds from {options.seed}; sources: {', '.join(hunt.sources)}", flush=True)
-        hunt.play_seeds(options.seed, options.minutes, options.jobs)
+        hunt.play_seeds(options.seed, options.minutes, options.jobs, options.only)
     has_passed = hunt.report((time.monotonic() - begun_s) / 60)
     failures = [(story, each.findings[-1].rule) for story, each in hunt.outcomes if each.findings]
     if failures and options.shrink_minutes:

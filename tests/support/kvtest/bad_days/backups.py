@@ -104,7 +104,8 @@ class Backups:
 
     def check(self) -> None:
         windows = self._windows()
-        self._check_nothing_lost(self._check_windows(windows))
+        if windows or self._offered:
+            self._check_nothing_lost(self._check_windows(windows))
         if not windows:
             return
         self._kvctl("verify", rule="must-verify")

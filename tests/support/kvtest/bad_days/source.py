@@ -32,8 +32,7 @@ class Source:
         self._in_snapshot: list[State] = []
         #: Counts the events after which an earlier switch no longer holds.
         self.epoch = 0
-        self.compactions = 0
-        self.wrong_clocks = 0
+        self.compactions = self.restarts = self.wrong_clocks = 0
         #: Whether the source has always known its history's identity and times.
         self.knows_history = not is_etcd and stage.checkout is None
         self.quiet_times_s: list[float] = []
@@ -133,8 +132,9 @@ class Source:
 
     # -- outages
 
-    def restart(self, *flags: str) -> None:
-        self.server.restart(*flags)
+    def restart(self) -> None:
+        self.restarts += 1
+        self.server.restart()
         self.check()
 
     def hide(self) -> None:

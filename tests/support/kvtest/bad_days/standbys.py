@@ -15,6 +15,8 @@ __all__ = ["Standby", "Standbys"]
 _SWITCH = ("migrate", "switch", f"--timeout={TIMEOUT_S:g}s")
 #: A follower looks for a request to switch twice a second.
 _NOTICE_S = 0.8
+#: A follower still reports an answer of the source that is this old.
+_REPORT_S = 2.0
 
 
 class Standby:
@@ -33,7 +35,7 @@ class Standby:
         self.server.restart()
         self._held = Data()
         self._history: History | None = self._truth.current
-        self._compactions = self._source.compactions
+        self._compactions, self._restarts = self._source.compactions, self._source.restarts
         #: The source's epoch when the follower started, and when a switch was last asked for.
         self._launched_in = self.asked_in = -1
         self.has_switched = self._was_forced = self._may_be_replaced = False
@@ -52,7 +54,9 @@ class Standby:
     def must_follow(self) -> bool:
         """Whether the follower can prove that the source continues the copy."""
         source = self._source
-        has_proof = source.knows_history or source.compactions == self._compactions
+        # A follower notes the source's new term only some time after a restart.
+        knows_term = source.knows_history and source.restarts == self._restarts
+        has_proof = knows_term or source.compactions == self._compactions
         is_connected = self.follower.command is not None and not source.is_hidden
         return is_connected and has_proof and self._history is self._truth.current and not self.has_switched
 
@@ -117,7 +121,7 @@ class Standby:
     def _check_lag(self, status: Any, asked_s: float, data: Data) -> None:
         """The copy has all that the source had ``lag_s`` ago."""
         if status.get("is_lag_known", True) and "lag_s" in status:
-            first_s, now_s = asked_s - status["lag_s"] - 1, time.time()
+            first_s, now_s = asked_s - status["lag_s"] - _REPORT_S, time.time()
             since = [state.data for each in self._truth.histories for state in each.between(first_s, now_s)]
             self._stage.check("lag-is-true", data in since, f"{status}, with the source at {self._truth.now}")
 
