@@ -23,7 +23,7 @@ class Restored(NamedTuple):
 
     def is_among(self, states: list[State]) -> bool:
         """Users have no revisions, so a restore may warn that it can't place their changes."""
-        return self.state in states or (bool(self.command.warnings) and self.has_keys_of(states))
+        return self.state in states or ("users" in self.command.warnings and self.has_keys_of(states))
 
     def has_keys_of(self, states: list[State]) -> bool:
         return any(self.state.data == each.data for each in states)
@@ -38,6 +38,7 @@ class Backups:
         self.folder, self._url = stage.directory / "archive", source.server.public_url
         self.archiver = Supervisor(lambda: stage.start(self._url, "backup", "run", self.folder, *_CONTINUOUS))
         self._trial = Server(stage, "trial")
+        self._cluster_id = 0
         #: What the archive offered at the last check.
         self._offered: set[Data] = set()
         #: Whether retention has had the right to delete some of that.
@@ -48,14 +49,26 @@ class Backups:
     def back_up(self, clock: str = "") -> None:
         """Run once, as cron would. No backup is a day old, so only a second wrong clock may delete any."""
         self._source.wrong_clocks += bool(clock)
-        self._was_pruned |= self._source.wrong_clocks > 1
         self._run_once("--keep-days=1", clock=clock)
+        self._was_pruned |= self._source.wrong_clocks > 1
 
     def prune(self) -> None:
-        self._was_pruned, self._first_s = True, math.inf
         self._run_once("--keep=1", "--verify")
+        self._was_pruned, self._first_s = True, math.inf
+
+    def _move_if_refused(self) -> None:
+        """An archive may refuse a cluster with another ID. That must not harm it, and a new one must work."""
+        server = self._source.server
+        former_id, self._cluster_id = self._cluster_id, server.call("Maintenance/Status").header.cluster_id
+        if former_id in (0, self._cluster_id):
+            return
+        if not self._stage.run(server.url, "backup", "run", self.folder).succeeded:
+            self.check()
+            self.folder, self._offered = self.folder.with_name(f"archive-{self._source.epoch}"), set()
+            self.archiver.restart()
 
     def _run_once(self, *flags: str, clock: str = "") -> None:
+        self._move_if_refused()
         rule = "" if clock or self._source.server.clock else "must-back-up"
         url = self._source.server.url
         done = self._stage.run(url, "backup", "run", self.folder, *flags, clock=clock, rule=rule)
@@ -76,6 +89,7 @@ class Backups:
         """Wait until the archiver has stored the present state."""
         if self.archiver.command is None or self._source.is_hidden:
             return
+        self._move_if_refused()
 
         def has_caught_up() -> bool:
             self.archiver.revive()
@@ -148,7 +162,8 @@ class Backups:
         is_owed = source.knows_history and source.has_whole_past and self._first_s < time_s < self._last_s
         found = self._restore(f"--time={time_text(time_s)}", rule="must-restore-time" if is_owed else "")
         if found is not None:
-            right = [state for history in self._truth.histories for state in history.at(time_s)]
+            late_s = self._stage.lateness_s(time_s)
+            right = [state for history in self._truth.histories for state in history.at(time_s, late_s)]
             text = f"{time_text(time_s)} gave {found}, not one of {[each.data.revision for each in right]}"
             if self._stage.check("time-is-true", found.has_keys_of(right), text):
                 self._stage.check("users-are-true", found.is_among(right), text)

@@ -3,8 +3,8 @@
 import time
 from base64 import b64decode
 from dataclasses import replace
-from pathlib import Path
 
+from kvtest.bad_days.backups import Backups
 from kvtest.bad_days.source import PREFIX, Source
 from kvtest.bad_days.stage import Command, Stage, time_text
 from kvtest.bad_days.truth import State
@@ -13,8 +13,8 @@ __all__ = ["Past"]
 
 
 class Past:
-    def __init__(self, stage: Stage, source: Source, archive: Path) -> None:
-        self._stage, self._source, self._archive, self._truth = stage, source, archive, stage.truth
+    def __init__(self, stage: Stage, source: Source, backups: Backups) -> None:
+        self._stage, self._source, self._backups, self._truth = stage, source, backups, stage.truth
 
     def check(self) -> None:
         """Read at the times of the last pauses."""
@@ -33,7 +33,7 @@ class Past:
     def undelete(self) -> None:
         flag, states = self._choose_point("--time", "--revision")
         before = self._truth.now.data.values()
-        done = self._write("backup", "undelete", self._archive, PREFIX, flag, "--apply")
+        done = self._write("backup", "undelete", self._backups.folder, PREFIX, flag, "--apply")
         self._check("undelete-is-true", done, [each.data.values(PREFIX) | before for each in states])
 
     def roll_back(self, origin: str = "") -> None:
@@ -44,7 +44,7 @@ class Past:
         is_owed = (
             not origin and source.knows_history and source.has_whole_past and source.server.takes_writes()
         )
-        flags = [flag, f"--archive={self._archive}"] if origin else [flag]
+        flags = [flag, f"--archive={self._backups.folder}"] if origin else [flag]
         done = self._write("rollback", PREFIX, *flags, "--yes", rule="must-roll-back" if is_owed else "")
         self._check("rollback-is-true", done, [each.data.values(PREFIX) | others for each in states])
 
@@ -52,7 +52,7 @@ class Past:
         """Return a flag, and the states that it may mean."""
         history, choose = self._truth.current, self._stage.random.choice
         if time_s := choose([None, *self._source.quiet_times_s]):
-            return f"{time_flag}={time_text(time_s)}", history.at(time_s)
+            return f"{time_flag}={time_text(time_s)}", history.at(time_s, self._stage.lateness_s(time_s))
         state = choose(history.states[-6:])
         return f"{revision_flag}={state.data.revision}", [state]
 

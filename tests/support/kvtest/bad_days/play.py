@@ -3,7 +3,9 @@
 Every event is allowed at every point, so a story stays valid when some are left out.
 """
 
+import math
 import subprocess
+import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -33,6 +35,7 @@ def play(story: str, directory: Path, settings: Settings) -> Outcome:
     stage = Stage(
         directory, settings.released if kind == "released" else settings.former, settings.patience_s
     )
+    stage.upgraded_s = math.inf if kind == "released" else None
     stage.note(story)
     try:
         _World(stage, is_etcd=kind == "etcd").play([*events, "check"], goes_on=settings.former is not None)
@@ -54,7 +57,7 @@ class _World:
         source = self._source = Source(stage, is_etcd=is_etcd)
         backups = self._backups = Backups(stage, source)
         standbys = self._standbys = Standbys(stage, source)
-        past = self._past = Past(stage, source, backups.folder)
+        past = self._past = Past(stage, source, backups)
         methods = (
             *(source.write, source.delete, source.mimic, source.lease, source.add_user, source.delete_user),
             *(source.compact, source.pause, source.restart, source.hide, source.reveal, source.set_clock),
@@ -113,11 +116,9 @@ class _World:
         self._past.check()
 
     def upgrade_tools(self) -> None:
-        self._stage.checkout = None
+        self._stage.checkout, self._stage.upgraded_s = None, time.time()
         for tool in (self._backups.archiver, *(each.follower for each in self._standbys.values())):
-            if tool.command is not None:
-                tool.kill()
-                tool.start()
+            tool.restart()
 
     def upgrade_source(self) -> None:
         self._source.server.checkout = None

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import math
 import random
 import subprocess
 import time
@@ -93,11 +94,20 @@ class Stage:
         self.directory, self._patience_s = directory, patience_s
         #: Where the next kvctl and the next new member come from.
         self.checkout = checkout
+        #: In a story that begins on the last release, when kvctl was upgraded.
+        self.upgraded_s: float | None = None
         self.truth, self.outcome, self.random = Truth(), Outcome(), random.Random(0)
         self.processes: list[ForkedProcess | subprocess.Popen[bytes]] = []
         self._commands: list[Command] = []
         self._ports: list[int] = []
         self._numbers = itertools.count(1)
+
+    def lateness_s(self, time_s: float) -> float:
+        """Return how late an archive may place the writes before a time."""
+        if self.upgraded_s is None:
+            return 1.0
+        # The release's archiver knows no bound, and its members can't tell the new one their times.
+        return math.inf if time_s < self.upgraded_s else 3.5
 
     def new_url(self) -> str:
         try:

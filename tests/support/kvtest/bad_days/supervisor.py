@@ -24,6 +24,11 @@ class Supervisor:
         if self.command is not None and self.command.process.poll():
             self.start()
 
+    def restart(self) -> None:
+        if self.command is not None:
+            self.kill()
+            self.start()
+
     def stop(self) -> None:
         if self.command is not None:
             self.command.process.terminate()

@@ -77,9 +77,9 @@ class History:
             if begin_s <= last_s and first_s <= end_s
         ]
 
-    def at(self, time_s: float) -> list[State]:
-        """Return the right answers for a time. They may lack the writes of the last second."""
-        return self.between(time_s - 1.001, time_s + 0.001)  # tools round times to milliseconds
+    def at(self, time_s: float, late_s: float = 1.0) -> list[State]:
+        """Return the right answers for a time. They may lack the writes of the last ``late_s``."""
+        return self.between(time_s - late_s - 0.001, time_s + 0.001)  # tools round times to milliseconds
 
 
 class Truth:
