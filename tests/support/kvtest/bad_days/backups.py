@@ -22,8 +22,12 @@ class Restored(NamedTuple):
     command: Command
 
     def is_among(self, states: list[State]) -> bool:
-        """Users have no revisions, so a restore may warn that it can't place their changes."""
-        return self.state in states or ("users" in self.command.warnings and self.has_keys_of(states))
+        """Users have no revisions, so a restore may warn that it can't place their changes.
+
+        It doesn't warn if the archive has never seen a user.
+        """
+        is_excused = "users" in self.command.warnings or not self.state.users
+        return self.state in states or (is_excused and self.has_keys_of(states))
 
     def has_keys_of(self, states: list[State]) -> bool:
         return any(self.state.data == each.data for each in states)
@@ -109,7 +113,7 @@ class Backups:
             return False
         if self._has_changed_users():
             last = self._restore_revision(ends[-1], now.data.revision)
-            self._stage.check("last-revision-has-users", not last or last.is_among([now]), last)
+            self._stage.check("last-revision-has-users", not last or last.state == now, last)
         return True
 
     def _has_changed_users(self) -> bool:
@@ -160,6 +164,9 @@ class Backups:
     def _check_time(self, time_s: float) -> None:
         source = self._source
         is_owed = source.knows_history and source.has_whole_past and self._first_s < time_s < self._last_s
+        # If users changed before and after the time, the archiver may have missed those in between.
+        sides = (self._truth.current.between(*side) for side in ((0, time_s + 1), (time_s - 1, math.inf)))
+        is_owed &= any(len({state.users for state in side}) == 1 for side in sides)
         found = self._restore(f"--time={time_text(time_s)}", rule="must-restore-time" if is_owed else "")
         if found is not None:
             late_s = self._stage.lateness_s(time_s)

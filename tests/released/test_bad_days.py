@@ -1,0 +1,77 @@
+"""A short run of `make bad-days`, and stories that begin on the last release."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+from kvtest.bad_days.play import SOURCES, play
+from kvtest.bad_days.stage import Outcome, Settings
+from kvtest.bad_days.stories import shrink, story_of
+from kvtest.programs import program
+from kvtest.released.checkouts import unpack
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The first release with archives and standbys."""
+    return unpack("2184b70", tmp_path_factory.mktemp("released"))
+
+
+def decide(story: str, directory: Path, settings: Settings) -> Outcome:
+    """Play a story, and again if the machine was too slow for a verdict."""
+    if story.startswith("etcd") and not (program("etcd") and program("etcdutl")):
+        pytest.skip("no etcd: `tests/kube/kube build` makes it")
+    for attempt in "123":
+        outcome = play(story, directory / attempt, settings)
+        print(f"make bad-days STORY='{story}'", (directory / attempt / "story.log").read_text(), sep="\n")
+        if outcome.findings or not outcome.undecided:
+            return outcome
+    pytest.fail(outcome.undecided)
+
+
+def passed_checks(story: str, directory: Path, released: Path) -> Counter[str]:
+    outcome = decide(story, directory, Settings(released=released))
+    assert not outcome.findings
+    return outcome.checks
+
+
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_a_random_story_breaks_no_rule(seed: int, tmp_path: Path, released: Path) -> None:
+    checks = passed_checks(story_of(seed, SOURCES), tmp_path, released)
+    assert checks["restore-is-true"] or checks["copy-is-true"]
+
+
+def test_a_released_archive_is_continued_and_restored(tmp_path: Path, released: Path) -> None:
+    story = (
+        "released add-user write start-archiver settle lease write:4 check kill-archiver write:2"
+        " upgrade-tools start-archiver write:2 check upgrade-source delete-user lease write:2"
+    )
+    assert passed_checks(story, tmp_path, released)["window-is-one-history"] >= 3
+    assert not list(tmp_path.glob("*/archive/generation-*")), "the upgrade counted as another history"
+
+
+@pytest.mark.parametrize(
+    "upgrade",
+    [
+        "upgrade-tools write settle upgrade-standby",
+        "upgrade-standby write settle upgrade-source write settle upgrade-tools",
+    ],
+    ids=["follower first", "members first"],
+)
+def test_a_released_standby_goes_on_and_takes_over(upgrade: str, tmp_path: Path, released: Path) -> None:
+    story = f"released add-user write start-follower settle lease write:4 {upgrade} add-user write:2 switch"
+    checks = passed_checks(story, tmp_path, released)
+    assert checks["must-switch"]
+    assert checks["switch-is-true"]
+
+
+def test_the_hunt_finds_a_known_fault(tmp_path: Path, released: Path) -> None:
+    story = "kvcluster write:2 back-up wipe write:4 compact prune"
+    assert "archive-keeps-last-copy" in dict(decide(story, tmp_path, Settings(former=released)).findings)
+
+
+def test_a_story_shrinks_to_the_events_that_matter() -> None:
+    story = "etcd write save wipe write:2 pause lease restart compact write"
+    assert shrink(story, lambda shorter: {"wipe", "compact"} <= set(shorter.split())) == "etcd wipe compact"
