@@ -1746,6 +1746,7 @@ spec:
                     default is 600. A new member may need longer to copy the data.
             status:
               type: object
+              default: {observedGeneration: -1} # Helm and Flux take an object without a status for ready.
               description: What the operator saw last. It can rebuild all of this.
               properties:
                 observedGeneration:

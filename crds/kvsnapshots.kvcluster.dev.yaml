@@ -248,6 +248,7 @@ spec:
                     After that, the KVSnapshot fails. The default is 3600.
             status:
               type: object
+              default: {observedGeneration: -1} # Helm and Flux take an object without a status for ready.
               description: The progress of the snapshot, and its result.
               properties:
                 observedGeneration:

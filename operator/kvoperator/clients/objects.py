@@ -17,6 +17,7 @@ from kvoperator.model.observed import (
 )
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.readers import everyone_labels
+from kvoperator.model.serving import LABEL_SERVING
 from kvoperator.model.status import from_timestamp, parse_id
 
 __all__ = [
@@ -99,6 +100,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
             one["name"] not in _OWN_INIT_CONTAINERS for one in pod["spec"].get("initContainers") or ()
         ),
         failed_restore=_failed_restore(pod),
+        serving=labels.get(LABEL_SERVING),
         role=labels.get(names.LABEL_ROLE),
         is_selected=(names.selector_labels(cluster) | everyone_labels(cluster)).items() <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),

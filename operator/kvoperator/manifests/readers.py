@@ -8,6 +8,7 @@ from copy import deepcopy
 from typing import Final
 
 from kvoperator.manifests.metadata import Manifest, stamped
+from kvoperator.manifests.workload import delayed_stop
 from kvoperator.model import names
 from kvoperator.model.readers import reader_labels, reader_selector, workload_name
 
@@ -39,8 +40,7 @@ def readers_stateful_set(
     myself = f",$(POD_NAME)={flags['--initial-advertise-peer-urls']}"
     member["args"] = [one + myself * one.startswith("--initial-cluster=") for one in member["args"]]
     member["image"] = image
-    # Not the action `sleep`, which Kubernetes 1.29 lacks.
-    member["lifecycle"] = {"preStop": {"exec": {"command": ["sleep", str(_DRAIN_S)]}}}
+    member["lifecycle"] = delayed_stop(_DRAIN_S)
     # The member waits for some seconds itself before it reports a lag.
     member["readinessProbe"].update(periodSeconds=1, failureThreshold=2)
 

@@ -4,6 +4,7 @@ from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
 from kvoperator.model import names
 from kvoperator.model.observed import Role
 from kvoperator.model.readers import everyone_labels
+from kvoperator.model.serving import LABEL_SERVING, SERVING
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["client_service", "headless_service"]
@@ -31,13 +32,22 @@ def headless_service(cluster: str, namespace: str, uid: str, *, has_readers: boo
 
 
 def client_service(
-    cluster: str, namespace: str, uid: str, spec: ClusterSpec | None = None, *, has_readers: bool = False
+    cluster: str,
+    namespace: str,
+    uid: str,
+    spec: ClusterSpec | None = None,
+    *,
+    has_readers: bool = False,
+    can_drain: bool = False,
 ) -> Manifest:
     """Selects the voters and the readers. Kubernetes chooses and keeps the node port.
 
     No selector can match both of them but not the learners. These stay out because they are never ready.
     """
     voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
+    selector = everyone_labels(cluster) if has_readers else voters
+    if can_drain:
+        selector[LABEL_SERVING] = SERVING
     spec = spec or ClusterSpec()
     reach: Manifest = {"type": spec.service.type}
     if spec.service.source_ranges:
@@ -53,7 +63,7 @@ def client_service(
         annotations=dict(spec.service.annotations),
         spec={
             **reach,
-            "selector": everyone_labels(cluster) if has_readers else voters,
+            "selector": selector,
             "ports": [_port("client", names.CLIENT_PORT)],
         },
     )

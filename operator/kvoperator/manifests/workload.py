@@ -25,6 +25,7 @@ from kvoperator.model import names
 from kvoperator.model.age import age_annotations
 from kvoperator.model.auth import login_secret_name
 from kvoperator.model.observed import Role
+from kvoperator.model.serving import DRAIN_S, LABEL_SERVING, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.status import Images
 from kvoperator.model.transport import Side, Transport
@@ -34,6 +35,7 @@ __all__ = [
     "STATE_NEW",
     "WorkloadInputs",
     "cluster_token",
+    "delayed_stop",
     "initial_cluster",
     "spec_hash",
     "stateful_set",
@@ -143,6 +145,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
         # Voter is the default role. A pod that restarts while the operator is away thus joins the client
         # Service and the disruption budget by itself. The operator relabels learners.
         names.LABEL_ROLE: Role.VOTER.value,
+        LABEL_SERVING: SERVING,
     }
     pod_annotations = {
         **DEFAULT_CONTAINER,
@@ -300,6 +303,7 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         "terminationMessagePath": "/dev/termination-log",
         "terminationMessagePolicy": "File",
         "volumeMounts": mounts,
+        "lifecycle": delayed_stop(DRAIN_S),
         "startupProbe": _probe("/livez", period_s=1, failures=_STARTUP_BUDGET_S),
         # Ready means that this member can serve. A lost quorum doesn't count: it would empty the Service, and
         # clients could not even make serializable reads.
@@ -320,6 +324,11 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
     if spec.resources:
         container["resources"] = _resources(spec)
     return container
+
+
+def delayed_stop(seconds: int) -> Manifest:
+    """A container's `lifecycle`. Not the action `sleep`, which Kubernetes 1.29 lacks."""
+    return {"preStop": {"exec": {"command": ["sleep", str(seconds)]}}}
 
 
 def _resources(spec: ClusterSpec) -> Manifest:

@@ -115,6 +115,8 @@ class ObservedPod:
     failed_restore: Mapping[str, object] | None = None
     """The init container that restores, if its last attempt has failed."""
     role: str | None = None
+    serving: str | None = None
+    """The value of the label `kvcluster.dev/serving`."""
     is_selected: bool = True
     """The pod has the labels by which the StatefulSet and the Services select it."""
     initial_state: str | None = None

@@ -15,6 +15,7 @@ from kvoperator.model.places import (
 )
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.spec import PodAdditions, read_pod, read_resources
+from kvoperator.model.units import refuse_tiny_limits
 
 __all__ = [
     "Artifact",
@@ -123,5 +124,5 @@ def parse_snapshot_spec(spec: Mapping[str, object]) -> SnapshotSpec:
         key_secret=key_secret_of(target),
         service_account=reader.section("podTemplate").section("spec").text("serviceAccountName"),
         pod=read_pod(reader.section("podTemplate")),
-        resources=read_resources(reader.section("resources")),
+        resources=refuse_tiny_limits(read_resources(reader.section("resources"))),
     )

@@ -24,6 +24,7 @@ from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.service import ServiceSpec, read_service
 from kvoperator.model.tls import TlsSpec, read_tls
 from kvoperator.model.transport import Transport
+from kvoperator.model.units import refuse_tiny_limits
 from kvoperator.model.upgrade import UpgradeSpec, read_upgrade_spec
 from kvoperator.model.v1alpha1 import with_new_names
 
@@ -193,7 +194,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         storage_class=storage.text("storageClassName"),
         when_deleted=Retention(retention.choice("whenDeleted", Retention, Retention.RETAIN)),
         when_scaled=Retention(retention.choice("whenScaled", Retention, Retention.DELETE)),
-        resources=read_resources(reader.section("resources")),
+        resources=refuse_tiny_limits(read_resources(reader.section("resources"))),
         anti_affinity=AntiAffinity(reader.choice("antiAffinity", AntiAffinity, AntiAffinity.PREFERRED)),
         pod=read_pod(reader.section("podTemplate")),
         config=_config(reader.section("config"), storage),

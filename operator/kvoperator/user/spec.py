@@ -31,6 +31,7 @@ class UserSpec:
     password_source: tuple[str, str] | None
     """A Secret and its key."""
     certificate_source: str | None
+    is_certificate_anonymous: bool
     grace_s: int
     secret_name: str
     keys: Mapping[str, str]
@@ -51,6 +52,7 @@ def parse_user_spec(name: str, spec: Mapping[str, object]) -> UserSpec:
             else None
         ),
         certificate_source=reader.section("certificateSecretRef").text("name"),
+        is_certificate_anonymous=reader.boolean("anonymousCertificate", False),
         grace_s=reader.integer("passwordGracePeriodSeconds", _DEFAULT_GRACE_S),
         secret_name=secret.text("name") or name,
         keys=_keys(secret.section("keys")),
@@ -58,6 +60,10 @@ def parse_user_spec(name: str, spec: Mapping[str, object]) -> UserSpec:
     )
     if found.password_source is not None and not found.has_password:
         raise SpecError("spec.passwordSecretRef", None, "removed, because spec.login is Certificate")
+    if found.is_certificate_anonymous and (found.certificate_source or not found.has_password):
+        raise SpecError(
+            "spec.anonymousCertificate", True, "false with login Certificate or certificateSecretRef"
+        )
     sources = {"passwordSecretRef": source.text("name"), "certificateSecretRef": found.certificate_source}
     for field, other in sources.items():
         if other == found.secret_name:

@@ -74,16 +74,17 @@ async def user_tls(sources: Sources, spec: UserSpec, before: Mapping[str, bytes]
         return UserTls(values | kept, problem=problem)
     if signer is not None and not has_labels(signer, names.common_labels(cluster.name, "certificate")):
         sources.require_consent(signer)  # other servers may trust this authority too
+    name = "" if spec.is_certificate_anonymous else user
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
     # The operator's own certificate moves to a new authority only when all members trust that.
     may_wait = is_trusted and not is_issued_by(of_operator.get("tls.crt", b""), authority.certificate)
     if (
         facts is None
-        or facts.common_name != user
+        or facts.common_name != name
         or not (may_wait or is_issued_by(pair.certificate, authority.certificate))
         or facts.lifetime_s > lifetime_s + 1
         # No certificate outlives its authority, so renewing the last one would gain nothing.
         or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)
     ):
-        pair = issue(authority, user, now_s=now_s, lifetime_s=lifetime_s)
-    return UserTls({**values, "certificate": pair.certificate, "privateKey": pair.key}, names_user=True)
+        pair = issue(authority, name, now_s=now_s, lifetime_s=lifetime_s)
+    return UserTls({**values, "certificate": pair.certificate, "privateKey": pair.key}, names_user=bool(name))

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 3039c4140005415d
+    kvcluster.dev/applied-hash: 8c6d557f8f06edc9
 spec:
   replicas: 5
   serviceName: demo-peers
@@ -44,6 +44,7 @@ spec:
         app.kubernetes.io/part-of: kvcluster
         app.kubernetes.io/managed-by: kvoperator
         kvcluster.dev/role: voter
+        kvcluster.dev/serving: 'true'
       annotations:
         kubectl.kubernetes.io/default-container: kvnode
         note: kept
@@ -157,6 +158,12 @@ spec:
         - name: kvctl-tls
           mountPath: /etc/kvcluster/client
           readOnly: true
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '3'
         startupProbe:
           httpGet:
             path: /livez

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 4e110126451e9ff3
+    kvcluster.dev/applied-hash: 5b65d532e348dd86
 spec:
   replicas: 1
   serviceName: demo-peers
@@ -43,6 +43,7 @@ spec:
         app.kubernetes.io/part-of: kvcluster
         app.kubernetes.io/managed-by: kvoperator
         kvcluster.dev/role: voter
+        kvcluster.dev/serving: 'true'
       annotations:
         kubectl.kubernetes.io/default-container: kvnode
         kvcluster.dev/spec-hash: c9295562deb51ab2
@@ -129,6 +130,12 @@ spec:
         - name: kvctl-tls
           mountPath: /etc/kvcluster/client
           readOnly: true
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '3'
         startupProbe:
           httpGet:
             path: /livez

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 1d0a547885eb037f
+    kvcluster.dev/applied-hash: 1c9d336fa860fd60
 spec:
   replicas: 3
   serviceName: demo-peers
@@ -43,6 +43,7 @@ spec:
         app.kubernetes.io/part-of: kvcluster
         app.kubernetes.io/managed-by: kvoperator
         kvcluster.dev/role: voter
+        kvcluster.dev/serving: 'true'
       annotations:
         kubectl.kubernetes.io/default-container: kvnode
         kvcluster.dev/spec-hash: c9295562deb51ab2
@@ -129,6 +130,12 @@ spec:
         - name: kvctl-tls
           mountPath: /etc/kvcluster/client
           readOnly: true
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '3'
         startupProbe:
           httpGet:
             path: /livez

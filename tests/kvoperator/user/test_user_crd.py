@@ -26,12 +26,14 @@ def create(api_server: ApiServer, spec: dict[str, Any], name: str = "") -> tuple
     [
         {"permissions": [{"prefix": "/shop/", "access": "ReadWrite"}, {"prefix": "", "access": "Read"}]},
         {"login": "Certificate", "secret": {"name": "etcd", "keys": {"authority": "etcd-client-ca.crt"}}},
+        {"anonymousCertificate": True},
         {"username": "Shop@example.org", "passwordSecretRef": {"name": "mine"}},
     ],
 )
 def test_the_operator_can_read_what_is_accepted(api_server: ApiServer, spec: dict[str, Any]) -> None:
     code, answer = create(api_server, spec)
     assert code == 201, answer["message"]
+    assert answer["status"] == {"observedGeneration": -1}
     name = answer["metadata"]["name"]
     assert parse_user_spec(name, answer["spec"]) == parse_user_spec(
         name, {**spec, "clusterRef": {"name": "demo"}}
@@ -51,6 +53,7 @@ def test_the_operator_can_read_what_is_accepted(api_server: ApiServer, spec: dic
         ("", {"secret": {"keys": {"password": "username"}}}, "spec.secret.keys"),
         ("", {"secret": {"keys": {"password": "ETCDCTL_USER"}}}, "spec.secret.keys"),
         ("", {"login": "Certificate", "passwordSecretRef": {"name": "a"}}, "spec.passwordSecretRef"),
+        ("", {"login": "Certificate", "anonymousCertificate": True}, "spec.anonymousCertificate"),
         ("same", {"passwordSecretRef": {"name": "same"}}, "spec.passwordSecretRef.name"),
         ("same", {"certificateSecretRef": {"name": "same"}}, "spec.certificateSecretRef.name"),
     ],

@@ -96,3 +96,15 @@ async def test_the_certificate_stays_valid_during_hibernation() -> None:
     for _ in range(12):
         await turns(world, 1, seconds=10 * 86400)
         assert check_certificate(world)["password"] == password
+
+
+async def test_an_anonymous_certificate_names_nobody_so_the_old_password_gets_its_grace() -> None:
+    world = await settled(1, tls={"managed": True}, auth={"managed": True})
+    add_user(world, anonymousCertificate=True)
+    await turns(world, 1)
+    first = read_secret(world, "shop")
+    assert facts_of(KeyPair(first["tls.crt"].encode(), first["tls.key"].encode())).common_name == ""
+    set_secret(world, "shop", {"password": "new"})
+    await turns(world, 2)
+    assert read_secret(world, "shop")["tls.crt"] == first["tls.crt"]
+    assert world.accounts.accepts("shop", first["password"])

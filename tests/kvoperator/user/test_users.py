@@ -261,3 +261,12 @@ async def test_deletion_removes_the_user_its_stand_in_and_its_role(world: World)
     await turns(world, 1)
     assert world.kube.find(USERS, NAMESPACE, "shop") is None
     assert (world.accounts.passwords.keys(), world.accounts.permissions) == ({"root"}, {})
+
+
+async def test_the_secret_of_root_loses_the_label_by_which_argo_cd_would_prune_it(world: World) -> None:
+    label, before = "app.kubernetes.io/instance", read_secret(world, "demo-root")
+    live = world.kube.find(SECRETS, NAMESPACE, "demo-root")
+    world.kube.update(SECRETS, live, lambda one: one["metadata"]["labels"].update({label: NAME}))
+    await turns(world, 2)
+    assert label not in world.kube.find(SECRETS, NAMESPACE, "demo-root")["metadata"]["labels"]
+    assert read_secret(world, "demo-root") == before

@@ -61,6 +61,10 @@ spec:
                   message: "spec.username can't be changed: create another KVUser instead"
                 - rule: self.login == 'Password' || !has(self.passwordSecretRef)
                   message: spec.passwordSecretRef can't be set if spec.login is Certificate
+                - rule: >-
+                    !has(self.anonymousCertificate) || !self.anonymousCertificate ||
+                    (self.login == 'Password' && !has(self.certificateSecretRef))
+                  message: spec.anonymousCertificate must be false with login Certificate or certificateSecretRef
               properties:
                 clusterRef:
                   type: object
@@ -116,7 +120,9 @@ spec:
                 passwordSecretRef:
                   type: object
                   required: [name]
-                  description: A Secret of yours that has the password. By default, the operator makes a password.
+                  description: >-
+                    A Secret of yours that has the password. Its annotation kvcluster.dev/allow-users must name this
+                    KVUser. By default, the operator makes a password.
                   properties:
                     name: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
                     key: {type: string, minLength: 1, maxLength: 253, default: password, description: The key in it.}
@@ -128,12 +134,18 @@ spec:
                   description: >-
                     How long the old password still works after a change, so that pods have time to see the new one.
                     It doesn't apply if the operator has issued a client certificate, with which pods log in meanwhile.
+                anonymousCertificate:
+                  type: boolean
+                  description: >-
+                    The operator's certificate doesn't name the user, who logs in with the password. Clients of the
+                    JSON gateway, such as APISIX, need this.
                 certificateSecretRef:
                   type: object
                   required: [name]
                   description: >-
                     A Secret of yours with a client certificate (tls.crt and tls.key), which the operator copies. By
-                    default, the operator issues one if it has the clients' authority.
+                    default, the operator issues one if it has the clients' authority. The Secret's annotation
+                    kvcluster.dev/allow-users must name this KVUser.
                   properties:
                     name: {type: string, minLength: 1, maxLength: 253, description: Name of the Secret.}
                 secret:
@@ -203,6 +215,7 @@ spec:
                           description: The client certificate's key.
             status:
               type: object
+              default: {observedGeneration: -1} # Helm and Flux take an object without a status for ready.
               description: What the operator has found and done.
               properties:
                 observedGeneration: {type: integer, format: int64, description: The generation that the status describes.}

@@ -16,6 +16,7 @@ from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ExitCode, ObservedPod
 from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.status import from_timestamp
+from kvoperator.model.units import UnitsCondition
 from kvoperator.model.users import UsersCondition
 
 __all__ = ["Cause", "with_cause"]
@@ -40,7 +41,9 @@ class Cause(StrEnum):
     VOLUME_PENDING = "VolumePending"
 
 
-_WARNINGS: Final = frozenset({*CertificateCondition, *ConsentCondition, *UsersCondition, BACKUP_CONDITION})
+_WARNINGS: Final = frozenset(
+    {*CertificateCondition, *ConsentCondition, *UnitsCondition, *UsersCondition, BACKUP_CONDITION}
+)
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
 _ISSUERS: Final = ("CertificatesIssued", "IssuerReady")
 """These conditions say why a certificate that can't work is not replaced."""
@@ -73,6 +76,7 @@ class _Found(NamedTuple):
 def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]) -> Condition:
     """Ready is never AllGood while a condition of a lane is False, except for Following after a promotion."""
     unwell = [one for one in of_lanes if one.status == "False" and one.reason != FollowReason.PROMOTED]
+    unwell.sort(key=lambda one: one.type == ConsentCondition.ISSUER)  # it must not hide a failing backup
     problems = [one for one in unwell if one.type not in _WARNINGS]
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     causes = [_Found(one.reason.value, one.message) for one in faults]

@@ -5,6 +5,7 @@ from typing import Final
 
 from kvoperator.cluster.plan.bootstrap import initial_replicas
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, act, continue_operation, wait
+from kvoperator.cluster.plan.drain import drain
 from kvoperator.cluster.plan.evidence import foreign_member_problem, why_unused
 from kvoperator.cluster.plan.quorum import can_add_learner, can_promote, can_remove
 from kvoperator.cluster.plan.repair import discard_volume, fault_of, faults, move_leader_off
@@ -323,6 +324,8 @@ def shrink(context: Context) -> Decision | None:
     moved = move_leader_off(context, ordinal, why="it will be removed", operation=operation)
     if moved is not None:
         return replace(moved, reason=Reason.SCALING_IN)
+    if draining := drain(context, ordinal, reason=Reason.SCALING_IN, operation=operation):
+        return draining
     action = RemoveMember(
         member_id=member.id,
         peer_url=context.peer_url(ordinal),

@@ -14,6 +14,7 @@ from kvoperator.cluster.plan import (
     bootstrap,
     certificate_faults,
     copies,
+    drain,
     evidence,
     hibernation,
     marks,
@@ -125,6 +126,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     membership.start_missing_pods,
     bootstrap.record_cluster_id,
     marks.label_pods,
+    drain.end_stuck_drains,
     membership.start_pods_ahead,
     marks.mark_claims,
     recovery.take_recover_request,
@@ -146,6 +148,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     # Remove what former members left before adding new ones.
     membership.clean_up,
     membership.shrink,
+    drain.end_drains,
     membership.grow,
     # Restart members only when the membership is as specified.
     certificate_faults.hold_restarts,

@@ -11,6 +11,7 @@ request. It also needs a quorum that survives the removal.
 from dataclasses import dataclass, replace
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, continue_operation, wait
+from kvoperator.cluster.plan.drain import drain
 from kvoperator.cluster.plan.evidence import why_unused
 from kvoperator.cluster.plan.quorum import can_remove
 from kvoperator.cluster.plan.request import accept, give_up, refuse, request_of, under_way
@@ -195,6 +196,8 @@ def _remove(context: Context, fault: Fault, member: MemberView) -> Decision:
     moved = move_leader_off(context, fault.ordinal, why="it will be replaced", operation=operation)
     if moved is not None:
         return moved
+    if draining := drain(context, fault.ordinal, reason=Reason.REPAIRING, operation=operation):
+        return draining
     action = RemoveMember(
         member_id=member.id, peer_url=context.peer_url(fault.ordinal), pod_name=name, why=fault.why
     )

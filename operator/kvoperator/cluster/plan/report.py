@@ -15,6 +15,7 @@ from kvoperator.cluster.plan.network import network_hint, peer_port_problem, pol
 from kvoperator.cluster.plan.quorum import quorum_of
 from kvoperator.cluster.plan.recovery import recovery_hint
 from kvoperator.cluster.plan.repair import faults
+from kvoperator.cluster.plan.units import unit_conditions
 from kvoperator.cluster.plan.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.view import Health
 from kvoperator.manifests.images import version_of
@@ -65,7 +66,11 @@ def report(
         cluster_id = decision.cluster_id
     upgrade = context.upgrade if decision.upgrade is KEEP else decision.upgrade
     is_late = operation is not None and context.now_s >= operation.deadline_s
-    of_lanes = (*certificate_conditions(observed.certificates, observed.generation), *of_lanes)
+    of_lanes = (
+        *certificate_conditions(observed.certificates, observed.generation),
+        *of_lanes,
+        *unit_conditions(context.spec, observed.generation),
+    )
     conditions = (
         _spec_valid(observed),
         _paused(context),

@@ -173,6 +173,8 @@ def _health(
         if pod is None or not pod.is_running:
             return Health.UNHEALTHY
         return Health.UNKNOWN
+    if pod is not None and pod.is_terminating:
+        return Health.UNKNOWN  # it answers during its preStop hook, but no quorum may count on it
     agrees = leader_id is not None and status.leader_id == leader_id and status.term == term
     has_caught_up = applied - status.applied_index <= MAX_HEALTHY_LAG
     serves = status.is_linearizable or member.is_learner

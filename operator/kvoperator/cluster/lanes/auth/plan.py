@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Final
 
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -27,6 +28,9 @@ __all__ = [
     "plan_secrets",
     "root_secret",
 ]
+
+_INSTANCE: Final = "app.kubernetes.io/instance"
+"""Argo CD 2 prunes an object without an owner if this label has the name of an Application."""
 
 
 class AuthCondition(StrEnum):
@@ -94,7 +98,9 @@ def root_secret(context: Context, password: str, live: Manifest | None) -> Manif
     is_owned = context.spec.when_deleted is Retention.DELETE
     metadata = _metadata(context, context.spec.root_secret or "", is_owned=is_owned)
     content = {**content_of(live), "username": ROOT.encode(), "password": password.encode()}
-    return secret_with(content, metadata, live)
+    secret = secret_with(content, metadata, live)
+    del secret["metadata"]["labels"][_INSTANCE]
+    return secret
 
 
 def login_secret(context: Context, password: str, live: Manifest | None, next_password: str = "") -> Manifest:
@@ -114,7 +120,7 @@ def _metadata(context: Context, name: str, *, is_owned: bool) -> Manifest:
 
 
 def _is_own(context: Context, secret: Manifest) -> bool:
-    labels = secret["metadata"].get("labels") or {}
+    labels = {_INSTANCE: context.observed.name, **(secret["metadata"].get("labels") or {})}
     return names.common_labels(context.observed.name, "root").items() <= labels.items()
 
 
@@ -147,7 +153,8 @@ def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction]
 
 
 def _essence(secret: Manifest) -> object:
-    return secret.get("data"), [one["uid"] for one in secret["metadata"].get("ownerReferences") or ()]
+    owners = [one["uid"] for one in secret["metadata"].get("ownerReferences") or ()]
+    return secret.get("data"), owners, not owners and _INSTANCE in secret["metadata"]["labels"]
 
 
 def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) -> Proposal[AuthAction]:

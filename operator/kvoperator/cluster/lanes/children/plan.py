@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.drain import can_drain
 from kvoperator.cluster.plan.network import has_readers, is_name_taken, wanted_policy
 from kvoperator.cluster.plan.workload import correction
 from kvoperator.manifests.access import service_account
@@ -45,7 +46,9 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     if _is_founded_for_good(observed) and not _waits_for_authentication(context):
         yield (
             ChildKind.CLIENT_SERVICE,
-            client_service(name, namespace, uid, context.spec, has_readers=is_wide),
+            client_service(
+                name, namespace, uid, context.spec, has_readers=is_wide, can_drain=can_drain(observed)
+            ),
         )
 
 
