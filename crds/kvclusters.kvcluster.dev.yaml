@@ -1275,6 +1275,13 @@ spec:
                       description: >-
                         Set it to take over, once the cluster follows. Switch stops the source's writes and compares both
                         sides first. Force doesn't touch the source, and loses the writes that have not arrived.
+                    replaceCopyAt:
+                      type: integer
+                      format: int64
+                      minimum: 1
+                      description: >-
+                        If status.follow.revision has this value, the cluster's data is replaced although the source is not
+                        proven to be the same. Keys that the source lacks are lost.
                     maxPauseSeconds:
                       type: integer
                       format: int32
@@ -1965,6 +1972,11 @@ spec:
                       description: >-
                         The cluster has all that the source had this long ago. It is set between the fill and the promotion.
                     message: {type: string, description: "What happens, or what is wrong."}
+                    syncTime:
+                      type: string
+                      format: date-time
+                      description: >-
+                        The cluster has all that the source had at this time. It is missing while the cluster keeps up.
                     switchGeneration:
                       type: integer
                       format: int64

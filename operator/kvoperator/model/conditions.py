@@ -64,6 +64,7 @@ class Reason(StrEnum):
     OPEN = "Open"
     OPEN_TO_ALL = "OpenToAll"
     OUT_OF_SPACE = "OutOfSpace"
+    SWITCHED = "Switched"
     PAUSED = "Paused"
     PENDING = "Pending"
     PODS_NOT_READY = "PodsNotReady"

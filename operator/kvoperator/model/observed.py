@@ -236,6 +236,8 @@ class MemberStatus:
     """The member answered a linearizable read. Always False for a learner, which can't serve one."""
     is_out_of_space: bool = False
     """The NOSPACE alarm is on, so all members refuse writes."""
+    is_fenced: bool = False
+    """A standby has taken over, so all members refuse writes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -337,6 +337,12 @@ def _degraded(context: Context, decision: Decision, *, is_late: bool) -> Conditi
         return condition(
             ConditionType.DEGRADED, True, decision.reason, decision.message, generation=generation
         )
+    if any(status.is_fenced for status in observed.statuses.values()):
+        message = (
+            "writes are refused, because a standby has taken over or is doing so. Reads get old data. "
+            "`kvctl migrate status` names the standby"
+        )
+        return condition(ConditionType.DEGRADED, True, Reason.SWITCHED, message, generation=generation)
     if any(status.is_out_of_space for status in observed.statuses.values()):
         message = (
             "writes are refused: a member's quota or disk is used up. Delete keys and compact, or raise "
