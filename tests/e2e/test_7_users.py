@@ -134,6 +134,7 @@ def test_deletion_takes_the_secret_along(workload: Kubernetes):
     workload.kubectl("delete", "pod", "shop", "shop-etcdctl")
     workload.kubectl("delete", "kvuser", "shop", "apiserver", "--timeout=50s")
     eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
+    eventually("the user is gone", lambda: "UserRemoved" in workload.kubectl("get", "events"), 60)
     workload.kubectl("delete", "kvcluster", "store", "--wait=false")
 
 

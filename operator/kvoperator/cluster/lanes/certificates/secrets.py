@@ -1,11 +1,11 @@
 """Reads and fills the Secrets of managed TLS. Only this module handles their keys."""
 
 import base64
-import re
 from collections.abc import Mapping
 from typing import Final
 
 from cryptography import x509
+from kvnode.pem import plain_certificates
 
 from kvoperator.base import certificates
 from kvoperator.base.certificates import KeyPair
@@ -21,7 +21,6 @@ __all__ = ["changed_content", "stored_in"]
 _GENERATION: Final = f"{names.GROUP}/authority-generation"
 _HURRIED: Final = f"{names.GROUP}/replaced-early"
 _SINCE: Final = f"{names.GROUP}/authorities-changed"
-_CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n", re.S)
 
 
 def _data(secret: Manifest | None, key: str) -> bytes:
@@ -35,7 +34,7 @@ def _pair(secret: Manifest | None, stem: str = "tls") -> KeyPair:
 def _expiries_s(bundle: bytes) -> dict[bytes, float]:
     """The readable certificates of a bundle, and when they expire."""
     found = {}
-    for one in _CERTIFICATE.findall(bundle.rstrip() + b"\n"):
+    for one in plain_certificates(bundle):
         try:
             found[one] = x509.load_pem_x509_certificate(one).not_valid_after_utc.timestamp()
         except (ValueError, x509.InvalidVersion):
