@@ -1514,6 +1514,7 @@ spec:
                               description: >-
                                 NAMESPACE/NAME of the cluster that made the backups; the default is this cluster's. If several
                                 clusters had that name, add /CLUSTERID. For an archive of kvctl, name its folder.
+                                Add /generation-N to choose one of a cluster's histories.
                             pvc: *pvcFolder
                             s3: *s3Folder
                             gcs: *gcsFolder
@@ -1889,6 +1890,10 @@ spec:
                     folder:
                       type: string
                       description: The value for bootstrap.restore.archive.folder.
+                    generation:
+                      type: integer
+                      format: int64
+                      description: The archive's present generation, if the cluster has had several histories.
                     earliestTime:
                       type: string
                       format: date-time
