@@ -62,7 +62,8 @@ class Members:
 
 
 def _peer_url(client_url: str) -> str:
-    return client_url.replace(f":{names.CLIENT_PORT}", f":{names.PEER_PORT}")
+    """The peers of a new cluster use TLS."""
+    return client_url.replace(f":{names.CLIENT_PORT}", f":{names.PEER_PORT}").replace("http:", "https:")
 
 
 def main() -> int:
