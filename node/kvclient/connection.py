@@ -8,7 +8,6 @@ while, the next one is asked too, and the first answer is used.  Later calls sta
 """
 
 import asyncio
-import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
@@ -28,12 +27,12 @@ from kvclient.errors import (
     ClientClosedError,
     ConnectionFailedError,
     KvClientError,
-    error_from_status,
     was_refused,
     without_frames,
 )
 from kvclient.forking import FORKS, check_real_threads
 from kvclient.forking.gate import DropStream, Gate
+from kvclient.grpc_errors import connect_reason, error_from_rpc, is_dial_timeout, may_be_starting, tls_advice
 from kvclient.methods import AUTHENTICATE, STATUS, Method
 from kvclient.tls import TlsConfig, channel_security
 from kvclient.tokens import Credentials, Tokens, token_metadata
@@ -61,23 +60,6 @@ _PROBE_S: Final = 0.5
 # while a call is open.
 _KEEPALIVE_S: Final = 10.0
 _KEEPALIVE_TIMEOUT_S: Final = 5.0
-
-# grpc's reason if nobody listens at an endpoint.
-_REFUSED: Final = "Connection refused"
-
-# grpc's reasons if its own timer has ended an attempt to connect, in TCP, TLS or HTTP/2.
-_TIMED_OUT: Final = re.compile(r"timed out|Timeout occurred|Deadline Exceeded|\(Endpoint closing\)")
-
-# After these codes it is unknown whether a request that was sent has been applied.
-_UNCLEAR: Final = frozenset(
-    {
-        StatusCode.UNAVAILABLE,
-        StatusCode.DEADLINE_EXCEEDED,
-        StatusCode.CANCELLED,
-        StatusCode.UNKNOWN,
-        StatusCode.INTERNAL,
-    }
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -243,8 +225,9 @@ class Connection:
             if details is None:
                 return
             # grpc's timer has the same length as ours, and the message must not depend on which one wins.
-            if not _TIMED_OUT.search(details):
-                reason = self._tunnel_failure() or _connect_reason(details) + self._tls_advice(details)
+            if not is_dial_timeout(details):
+                advice = tls_advice(details, self.endpoint, self._tls)
+                reason = self._tunnel_failure() or connect_reason(details) + advice
                 raise ConnectionFailedError([(self.endpoint.text, reason)])
             timeout_s = self._dial_timeout_s
         reason = f"no connection within {round(timeout_s, 2):g} s"
@@ -284,23 +267,6 @@ class Connection:
             if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 return error.details() or ""
         return None
-
-    def _tls_advice(self, details: str) -> str:
-        """Return what to try if the two sides seem to disagree about TLS or a certificate."""
-        if self.endpoint.is_secure and ("Handshake read failed" in details or "WRONG_VERSION" in details):
-            return "; if this endpoint doesn't use TLS, write http:// instead of https://"
-        if not self.endpoint.is_secure and "Socket closed" in details:
-            return "; if this endpoint uses TLS, write https:// before it"
-        if self.endpoint.is_secure and ("Unwrap failed" in details or "Socket closed" in details):
-            # In TLS 1.3 the refusal comes after the handshake, and grpc doesn't pass its reason on.
-            if self._tls is None or self._tls.cert_file is None:
-                return "; the server may require a client certificate"
-            return "; the server may have refused the client certificate, and its log says why"
-        if "Hostname Verification" in details or "Peer name" in details:
-            return "; the server's certificate is not valid for this host"
-        if "certificate signature failure" in details:
-            return "; the server's certificate is from another CA that has the same name as the trusted one"
-        return ""
 
 
 class Connections:
@@ -421,7 +387,7 @@ class Connections:
             if not answers:
                 if endpoint is None and self._has_moved(order):
                     continue
-                if not _may_be_starting(failures) or loop.time() + backoff_s >= start_deadline_s:
+                if not may_be_starting(failures) or loop.time() + backoff_s >= start_deadline_s:
                     raise _merged(failures)
                 deadline_s += backoff_s
             elif loop.time() + backoff_s >= deadline_s or (
@@ -453,7 +419,7 @@ class Connections:
                     failures.append(without_frames(error))
             if endpoint is None and self._has_moved(order):
                 continue
-            if not _may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
+            if not may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
                 raise _merged(failures)
             await asyncio.sleep(_FIRST_BACKOFF_S)
 
@@ -616,18 +582,6 @@ def is_cancelled() -> bool:
     return task is not None and task.cancelling() > 0
 
 
-def error_from_rpc(error: aio.AioRpcError, endpoint: str, *, is_write: bool = False) -> KvClientError:
-    """Return the typed error for an error of grpc."""
-    code = StatusCode(error.code().value[0])
-    text = error.details() or code.name.lower().replace("_", " ")
-    if code is StatusCode.UNAVAILABLE and text.startswith("failed to connect"):
-        return ConnectionFailedError([(endpoint, _connect_reason(text))])
-    if code is StatusCode.DEADLINE_EXCEEDED and text == "Deadline Exceeded":
-        text = "no answer within the timeout"
-    unclear = is_write and code in _UNCLEAR and not was_refused(text)
-    return error_from_status(code, text, endpoint=endpoint, is_maybe_applied=unclear)
-
-
 def _option_ms(seconds: float) -> int:
     """grpc's options have 32 bits."""
     return int(min(seconds * 1000, 2**31 - 1))
@@ -639,15 +593,6 @@ def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:
     return is_read and error.code is StatusCode.UNAVAILABLE
 
 
-def _may_be_starting(failures: Sequence[KvClientError]) -> bool:
-    """Whether all endpoints have refused the connection, as they do while a member is about to start."""
-    return all(
-        isinstance(failure, ConnectionFailedError)
-        and all(reason == _REFUSED for _, reason in failure.failures)
-        for failure in failures
-    )
-
-
 def _merged(failures: Sequence[KvClientError]) -> KvClientError:
     return ConnectionFailedError(
         [
@@ -657,17 +602,3 @@ def _merged(failures: Sequence[KvClientError]) -> KvClientError:
             for pair in failure.failures
         ]
     )
-
-
-def _connect_reason(details: str) -> str:
-    """Return the reason from grpc's message, without the texts that grpc adds around it."""
-    reason = details.rpartition("last error: ")[2]
-    if "address lookup failed" in reason:
-        return f"unknown host name ({reason.rpartition(': ')[2].rstrip(']')})"
-    if _TIMED_OUT.search(reason):
-        return "no answer within the dial timeout"
-    if "CERTIFICATE_VERIFY_FAILED: " in reason:
-        cause = reason.partition("CERTIFICATE_VERIFY_FAILED: ")[2].removesuffix(": OK")
-        return f"the server's certificate can't be verified ({cause})"
-    reason = re.sub(r"^[A-Z_]+: ((ipv[46]|unix):\S+: )?", "", reason)
-    return reason.removeprefix("Failed to connect to remote host: ")
