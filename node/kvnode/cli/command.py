@@ -12,7 +12,7 @@ from pathlib import Path
 from kvnode.cli.assemble import assemble
 from kvnode.cli.etcd_data import import_etcd_data
 from kvnode.cli.flags import FlagError, help_text, read_command_line
-from kvnode.cli.former_reading import keep_former_reading
+from kvnode.cli.legacy_paths import keep_legacy_paths
 from kvnode.cli.start_log import log_start
 from kvnode.cli.terminal import is_interactive, log_only_warnings, report_start
 from kvnode.compiled import is_compiled
@@ -44,7 +44,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         if line.wants_version:
             print(_version_text(), end="")
             return ExitCode.OK
-        line = keep_former_reading(line)
+        line = keep_legacy_paths(line)
         config = assemble(line)
     except FlagError as error:
         return _fail(str(error), ExitCode.CONFIG, environment)

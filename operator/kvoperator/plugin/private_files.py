@@ -6,13 +6,13 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-__all__ = ["in_memory", "in_passing_folder", "private_file"]
+__all__ = ["in_memory", "in_temp_dir", "private_file"]
 
 
 def private_file(stack: ExitStack, content: bytes) -> str:
     """The path of a file that is gone when ``stack`` closes or the process is killed."""
     has_memory_files = hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd")
-    return (in_memory if has_memory_files else in_passing_folder)(stack, content)
+    return (in_memory if has_memory_files else in_temp_dir)(stack, content)
 
 
 def in_memory(stack: ExitStack, content: bytes) -> str:
@@ -23,7 +23,7 @@ def in_memory(stack: ExitStack, content: bytes) -> str:
     return f"/proc/self/fd/{file.fileno()}"
 
 
-def in_passing_folder(stack: ExitStack, content: bytes) -> str:
+def in_temp_dir(stack: ExitStack, content: bytes) -> str:
     """For macOS. A shell removes the folder as soon as its pipe from this process closes."""
     folder = tempfile.mkdtemp(prefix="kubectl-kv-")
     remover = ["sh", "-c", 'read _; rm -rf -- "$0"', folder]

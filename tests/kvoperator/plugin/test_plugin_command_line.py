@@ -13,7 +13,7 @@ import click
 import pytest
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.app import OWN_COMMANDS, plugin, run
-from kvoperator.plugin.private_files import in_memory, in_passing_folder
+from kvoperator.plugin.private_files import in_memory, in_temp_dir
 from kvtest.documents import ROOT
 from kvtest.plugin import Plugin
 from kvtools.ctl.app import kvctl
@@ -128,7 +128,7 @@ def test_bash_completes_kvctl(tmp_path: Path) -> None:
     assert Plugin(tmp_path, Path(os.devnull)).shell(script).text == "list\n"
 
 
-@pytest.mark.parametrize("make", [in_memory, in_passing_folder])
+@pytest.mark.parametrize("make", [in_memory, in_temp_dir])
 def test_only_the_owner_can_read_a_key_and_only_meanwhile(make) -> None:
     with ExitStack() as stack:
         path = Path(make(stack, b"key"))
@@ -139,8 +139,8 @@ def test_only_the_owner_can_read_a_key_and_only_meanwhile(make) -> None:
 
 def test_a_killed_plugin_leaves_no_key() -> None:
     program = (
-        "import contextlib, os; from kvoperator.plugin.private_files import in_passing_folder;"
-        "stack = contextlib.ExitStack(); print(in_passing_folder(stack, b'key'), flush=True);"
+        "import contextlib, os; from kvoperator.plugin.private_files import in_temp_dir;"
+        "stack = contextlib.ExitStack(); print(in_temp_dir(stack, b'key'), flush=True);"
         "os.kill(os.getpid(), 9)"
     )
     # The shell that removes the folder holds the pipe open until it has done so.

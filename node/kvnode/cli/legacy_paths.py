@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kvnode.cli.flags import FLAGS, CommandLine
 
-__all__ = ["data_dir_of", "has_data", "keep_former_reading"]
+__all__ = ["data_dir_of", "has_data", "keep_legacy_paths"]
 
 _KEYS = ("name", "data-dir", "wal-dir")
 
@@ -28,7 +28,7 @@ def has_data(line: CommandLine) -> bool:
         return False  # opening the directory reports the cause
 
 
-def keep_former_reading(line: CommandLine) -> CommandLine:
+def keep_legacy_paths(line: CommandLine) -> CommandLine:
     """Return ``line`` with the former values, if they differ and only they lead to the member's data."""
     if has_data(line):
         return line

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from kvnode.cli.assemble import assemble
 from kvnode.cli.flags import read_command_line
-from kvnode.cli.former_reading import keep_former_reading
+from kvnode.cli.legacy_paths import keep_legacy_paths
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ from kvnode.cli.former_reading import keep_former_reading
         ("--data-dir=", ("default", "."), ("default", "default.kvnode")),
     ],
 )
-def test_the_former_reading_counts_only_if_it_alone_finds_data(
+def test_legacy_paths_count_only_if_they_alone_find_data(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     setting: str,
@@ -30,7 +30,7 @@ def test_the_former_reading_counts_only_if_it_alone_finds_data(
     argument = setting if setting.startswith("--") else "--config-file=file"
 
     def read() -> tuple[str, str, bool]:
-        line = keep_former_reading(read_command_line((argument,), {}))
+        line = keep_legacy_paths(read_command_line((argument,), {}))
         config = assemble(line)
         return config.name, str(config.data_dir), bool(line.corrected)
 
