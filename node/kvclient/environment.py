@@ -114,6 +114,10 @@ class Access:
         return Credentials(name, password)
 
 
+class _Follower(Protocol):
+    def _follow(self, secret: "FollowedSecret") -> None: ...
+
+
 class FollowedSecret:
     """Reads the mounted Secret again for a running client.  Its files may be in the middle of a change."""
 
@@ -121,6 +125,10 @@ class FollowedSecret:
         self._given = given
         self._found = given.with_secret()
         self._credentials = self._found.credentials()
+
+    def attach(self, client: _Follower) -> None:
+        """Make the client follow this Secret.  Call it before the client's first call."""
+        client._follow(self)
 
     @property
     def may_be_late(self) -> bool:
@@ -146,10 +154,6 @@ class FollowedSecret:
         return self._found
 
 
-class _Follower(Protocol):
-    def _follow(self, secret: FollowedSecret) -> None: ...
-
-
 _Client = TypeVar("_Client", bound=_Follower)
 
 
@@ -158,7 +162,7 @@ def client_from_env(kind: Callable[..., _Client], **options: object) -> _Client:
     given = Access.from_variables()
     found = given.with_secret()
     client = kind(found.required_endpoints(), tls=found.tls(), credentials=found.credentials(), **options)
-    client._follow(FollowedSecret(given))
+    FollowedSecret(given).attach(client)
     return client
 
 

@@ -97,7 +97,7 @@ class Session:
             if found != given:
                 # A password that was typed at the prompt counts like one in the options.
                 typed = None if found.password else self.password
-                client._follow(FollowedSecret(replace(given, password=given.password or typed)))
+                FollowedSecret(replace(given, password=given.password or typed)).attach(client)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
         return client
