@@ -252,14 +252,15 @@ class MemberClient:
             except KvClientError:
                 return None
 
-    async def feature_level(self, endpoint: str) -> int | None:
+    def _http(self) -> aiohttp.ClientSession:
         context = None if self._tls_directory is None else client_context(self._tls_directory)
         timeout = aiohttp.ClientTimeout(total=_READ_TIMEOUT_S)
+        return aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context or True), timeout=timeout)
+
+    async def feature_level(self, endpoint: str) -> int | None:
+        session = self._http()
         try:
-            async with (
-                aiohttp.ClientSession(timeout=timeout, raise_for_status=True) as session,
-                session.get(f"{endpoint}/metrics", ssl=context or True) as response,
-            ):
+            async with session, session.get(f"{endpoint}/metrics", raise_for_status=True) as response:
                 found = re.search(r"^kvnode_cluster_feature_level (\d+)", await response.text(), re.MULTILINE)
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
@@ -271,13 +272,9 @@ class MemberClient:
 
         When the quorum is lost, the applied index helps the user choose the member to recover from.
         """
-        context = None if self._tls_directory is None else client_context(self._tls_directory)
-        timeout = aiohttp.ClientTimeout(total=_READ_TIMEOUT_S)
+        session = self._http()
         try:
-            async with (
-                aiohttp.ClientSession(timeout=timeout) as session,
-                session.post(f"{endpoint}/v3/maintenance/status", json={}, ssl=context or True) as response,
-            ):
+            async with session, session.post(f"{endpoint}/v3/maintenance/status", json={}) as response:
                 if response.status != HTTPStatus.OK:
                     return response.status, None
                 text = await response.text()
