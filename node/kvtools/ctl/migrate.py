@@ -251,7 +251,8 @@ def _print_switched(state: FollowState) -> None:
     if not session().is_plain:
         write_line(json.dumps(_state_fields(state)))
     else:
-        source = "was not stopped" if state.was_forced else "takes no more writes"
+        unasked = "may or may not be stopped" if state.fence_id else "was not stopped"
+        source = unasked if state.was_forced else "takes no more writes"
         write_line(f"{_switched(state)}  The source {source}.")
 
 

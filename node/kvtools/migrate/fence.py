@@ -49,12 +49,15 @@ class Fence:
         """Say what has stopped the source, other than this fence."""
         state = (await _status(self._source)).state
         if state.fenced_by not in (0, self._owner):
-            return f"the source takes no writes, because it was switched to {state.replaced_by}"
+            return (
+                f"the source takes no writes, because it was switched to {state.replaced_by}.  Don't force a"
+                " switch while that cluster runs, or both take writes"
+            )
         if all([await self._owns(alarm) for alarm in await self._alarms()]):
             return ""
         return (
             "the source has a CORRUPT alarm and takes no writes.  Perhaps another cluster has taken over, or"
-            " a switch was interrupted; find out why before you run `kvctl alarm disarm` there"
+            " a switch was interrupted; find out why before you force one, or run `kvctl alarm disarm` there"
         )
 
     async def check_in_charge(self) -> None:

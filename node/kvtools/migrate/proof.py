@@ -25,6 +25,8 @@ __all__ = ["Proof", "check_finished_move"]
 _LOOK_S: Final = 1.0
 #: After a restart, a member's lag is too long by this many looks at most.
 _LOOKS_PER_NOTE: Final = 5
+#: As the revision of a stored mark: a fill was resumed without a proof, and may have mixed two histories.
+_UNCHECKED: Final = -1
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +45,7 @@ class Proof:
         self._same_keys = partial(same_keys, source, target)
         #: Whether the source has passed through the copy's state.
         self.is_proven = False
-        self.is_filling = False
+        self.is_filling = self._is_unchecked = False
         #: Whether the users came over this connection.  A rolled-back source reuses its auth revisions.
         self.has_users = False
         #: Whether the source has compacted the revision that the copy needs next.
@@ -86,7 +88,8 @@ class Proof:
             if found and found.cause is not Cause.UNPROVEN:
                 raise OtherSourceError(found.text)
             if found:
-                mark = mark._replace(term_id=0)  # or the next follower would take the result as proven
+                mark = mark._replace(revision=_UNCHECKED, term_id=0)
+                self._is_unchecked = True
         self.is_filling = True
         try:
             await fill(self.source, steps, revision, self._scratch, mark=mark.encode())
@@ -98,6 +101,9 @@ class Proof:
     async def _replace(self, steps: Steps, status: FollowStatusResponse, found: Break) -> None:
         """Follow an unproven source if a person has said so, and no revision would get a second meaning."""
         revision = status.header.revision
+        if self._is_unchecked or _noted(status.state).revision == _UNCHECKED:
+            await steps.send(FollowRequest(step=FollowRequest.FILL))  # refuses clients and switches again
+            raise OtherSourceError(f"{found.text}.  The fill was unfinished, so the copy can't be used")
         is_possible = found.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
         if not is_possible or (await current(self.source)).revision < revision:
             raise OtherSourceError(found.text)
@@ -131,10 +137,13 @@ class Proof:
         return Mark(0, 0, position.history_id, position.term_id)
 
 
+def _noted(state: FollowState) -> Mark:
+    return Mark.decode(state.source_mark) if state.source_mark else Mark(0, 0)
+
+
 def _mark_in(status: FollowStatusResponse) -> Mark:
     state = status.state
-    noted = Mark.decode(state.source_mark) if state.source_mark else Mark(0, 0)
-    return noted._replace(
+    return _noted(state)._replace(
         cluster_id=state.source_id, revision=status.header.revision, auth_revision=status.auth_revision
     )
 

@@ -152,6 +152,8 @@ async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
     await write_and_compact(source, "x", "y")
     with pytest.raises(OtherSourceError, match="differs from the copy's"):
         await Follower(source, connect(second)).run()
+    with pytest.raises(FollowError, match="its data is incomplete"):
+        await control.force_switch(connect(second))
 
 
 async def test_a_refill_that_exceeds_the_quota_never_begins(start: Start, connect: Connect) -> None:

@@ -171,6 +171,19 @@ async def test_the_lag_grows_across_restarts_and_a_forced_promotion_tells_the_ag
     assert f"by force at revision 100, with the source's data of {time}" in message(world)
 
 
+async def test_a_status_that_cannot_be_read_does_not_stay_good() -> None:
+    world = await following()
+    world.follower.members_answer = False
+    await run(world, 2, 5)
+    assert shown(world) == ("AllGood", "Following")
+    await run(world, 2, 20)
+    assert (shown(world)[1], world.condition("Following")["status"]) == ("Stopped", "False")
+    assert world.status()["follow"]["lagSeconds"] >= 50
+    world.follower.members_answer = True
+    await run(world, 2, 5)
+    assert (shown(world), world.status()["follow"].get("syncTime")) == (("AllGood", "Following"), None)
+
+
 async def test_an_interrupted_switch_says_that_nobody_takes_writes() -> None:
     world = await following()
     assert "turn off its liveness probe" in message(world)

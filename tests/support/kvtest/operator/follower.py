@@ -32,6 +32,7 @@ class SimulatedFollower:
     source_password: str = ""
     """That of root, if the source has authentication on."""
     is_source_up: bool = True
+    members_answer: bool = True
     refuses: str = ""
     """Why each switch is refused."""
     is_stalled: bool = False
@@ -119,7 +120,7 @@ class SimulatedFollower:
 
     @asynccontextmanager
     async def session(self, world: "World", credentials: Credentials | None) -> AsyncIterator[FollowingApi]:
-        if not world.has_quorum() or not await world.admits(credentials):
+        if not (self.members_answer and world.has_quorum()) or not await world.admits(credentials):
             raise MemberError("no quorum, or a wrong password")
         yield _Session(world)
 

@@ -80,6 +80,8 @@ def show(context: Context, found: Found) -> Shown:
         verdict, status = _without_report(context, old), {**before}
         if verdict.phase is Phase.STOPPED and "lagSeconds" in before:
             status |= _lag_since(_synced_before(context), context)
+        elif "lagSeconds" in before:  # this also makes checkTime the time of the first failed call
+            status["syncTime"] = to_timestamp(_synced_before(context))
     elif _is_earlier_move(context, found, report, old):
         message = (
             f"the volumes are from an earlier move, which ended at revision {report.switched_revision}. "
@@ -184,6 +186,8 @@ def _without_report(context: Context, old: Condition | None) -> _Verdict:
     waiting = _Verdict(Phase.STOPPED, Reason.PENDING, "waiting for the members")
     if context.view.membership is None or old is None or old.reason not in set(Reason):
         return waiting
+    if "syncTime" in before and context.now_s - from_timestamp(before.get("checkTime")) > MAX_LAG_S:
+        return waiting
     # One call has failed, as it does during an election.
     last = _Verdict(Phase(before.get("phase", Phase.STOPPED)), Reason(old.reason), old.message)
     is_asked = follow is not None and follow.promote is not None and last.reason is Reason.FOLLOWING
@@ -226,9 +230,8 @@ def _promoted(report: FollowReport, sync_time: str) -> str:
         f"at revision {report.switched_revision}, with the source's data of {sync_time or 'an unknown time'}"
     )
     if report.was_forced:
-        return (
-            f"promoted by force {data}. Later writes to the source are lost, and the source was not stopped"
-        )
+        source = "may or may not be stopped" if report.fence_id else "was not stopped"
+        return f"promoted by force {data}. Later writes to the source are lost, and the source {source}"
     return f"took over {data}, after a pause of {report.pause_ms} ms. The source was stopped then"
 
 
