@@ -879,6 +879,8 @@ def test_a_cluster_that_accepts_no_writes_is_not_ready() -> None:
     observed = settled(spec)
     full = {n: replace(one, is_out_of_space=True) for n, one in observed.statuses.items()}
     assert condition(decide(spec, replace(observed, statuses=full)), "Ready") == ("False", "OutOfSpace")
+    fenced = {n: replace(one, is_fenced=True) for n, one in observed.statuses.items()}
+    assert condition(decide(spec, replace(observed, statuses=fenced)), "Ready") == ("False", "Switched")
 
 
 def test_an_object_of_someone_else_is_not_taken_over() -> None:

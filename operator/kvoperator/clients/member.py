@@ -93,6 +93,7 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         is_learner=answer.isLearner,
         is_linearizable=False,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
+        is_fenced=any(error.startswith("SWITCHED ") for error in answer.errors),
     )
 
 

@@ -8,7 +8,7 @@ from kvclient.aio import Client
 from kvoperator.clients.member import MemberClient
 from kvoperator.errors import MemberRefusedError
 from kvoperator.model.follow import FollowReport, Stage
-from kvtest.following import following
+from kvtest.following import eventually, following
 from kvtest.processes import ClusterProcesses
 
 
@@ -53,3 +53,9 @@ async def test_a_switch_is_asked_for_withdrawn_and_made(tmp_path: Path) -> None:
                 await asyncio.wait_for(follower, 90)
             found = await report()
             assert (found.stage, found.switched_revision, found.refusal) == (Stage.SWITCHED, revision, "")
+
+            async def is_fenced() -> bool:
+                seen = await MemberClient().observe({0: old.endpoints[0]})
+                return any(status.is_fenced for status in seen.statuses.values())
+
+            await eventually(is_fenced, "the operator sees the source's fence")
