@@ -42,9 +42,12 @@ nav:
       - Differences from etcd: docs/differences.md
   - Guides:
       - Write an application: docs/guides/applications.md
+      - Read the past: docs/guides/history.md
       - The console: docs/guides/console.md
       - Run members without Kubernetes: docs/guides/run-members.md
       - Readers: docs/guides/readers.md
+      - Back up and restore: docs/guides/back-up-and-restore.md
+      - Move, or keep a standby: docs/guides/move.md
       - On Kubernetes:
           - Install and upgrade: docs/guides/install-and-upgrade.md
           - kubectl kv: docs/guides/kubectl-kv.md
@@ -56,10 +59,6 @@ nav:
           - Monitor: docs/guides/monitor.md
           - Runbook for alerts: docs/guides/runbook.md
           - Solve problems: docs/guides/solve-problems.md
-      - Backups:
-          - Back up and restore: docs/guides/back-up-and-restore.md
-      - Moves and standbys:
-          - Move, or keep a standby: docs/guides/move.md
   - Reference:
       - kvctl: docs/reference/kvctl.md
       - Flags of kvnode: docs/reference/kvnode-flags.md
@@ -76,6 +75,7 @@ nav:
       - The member: node/README.md
       - The operator: operator/README.md
       - How it is tested: docs/testing.md
+      - The hunt for bad days: docs/bad-days.md
       - Contributing: CONTRIBUTING.md
       - Releasing: docs/releasing.md
       - Reporting vulnerabilities: SECURITY.md
