@@ -1,5 +1,6 @@
 """Members start on what `etcdutl snapshot restore` has made, as etcd's runbooks expect."""
 
+import os
 import shutil
 from pathlib import Path
 
@@ -98,6 +99,32 @@ def test_a_second_restore_that_replaces_only_etcds_folder_is_noticed(restored, s
     shutil.move(again.data_dir / "member", restored.data_dir)
     with pytest.raises(DataDirectoryForeignError, match="a new restore of etcd"):
         import_restored(restored.data_dir, None)
+
+
+@pytest.mark.parametrize(("name", "time_s"), [("old", 1000), ("new", 2000)])
+def test_a_second_restore_that_is_copied_over_the_first_is_noticed(
+    restored, snapshots, tmp_path, name, time_s
+):
+    database = restored.data_dir / "member/snap/db"
+    os.utime(database, (1000, 1000))
+    import_restored(restored.data_dir, None)
+    if name == "old":  # the same snapshot can give the same bytes
+        again = MemberProcess("again", tmp_path)
+        Etcd().restore(snapshots / name, again)
+        shutil.copy(again.data_dir / "member/snap/db", database)
+    os.utime(database, (time_s, time_s))
+    with pytest.raises(DataDirectoryForeignError, match="have changed since their import"):
+        import_restored(restored.data_dir, None)
+
+
+def test_the_directory_may_be_copied_and_etcds_files_deleted(restored, tmp_path):
+    os.utime(restored.data_dir / "member/snap/db", (1000, 1000))
+    import_restored(restored.data_dir, None)
+    copy = shutil.copytree(restored.data_dir, tmp_path / "copy", copy_function=shutil.copy)
+    for path in (*copy.glob("member/wal/*"), copy / "member/snap/db"):
+        path.unlink()
+        import_restored(copy, None)
+    assert read_identity(copy) == read_identity(restored.data_dir)
 
 
 def test_a_member_that_lost_its_data_does_not_go_back_to_etcds(restored):

@@ -1,8 +1,8 @@
 """Makes a member's data from what ``etcdutl snapshot restore`` has put into its data directory.
 
 The data are built in a folder of their own.  Then a note is written beside etcd's files, and the data are
-moved up.  After a crash, the note tells whether to begin again or to finish the move.  It lies in etcd's
-folder, so that a later restore, which replaces that folder, is noticed too.
+moved up.  After a crash, the note tells whether to begin again or to finish the move.  A later restore is
+noticed too: it replaces either etcd's folder with the note, or the database that the note describes.
 """
 
 import fcntl
@@ -27,6 +27,9 @@ log = logging.getLogger(__name__)
 _NOTE: Final = "member/imported-by-kvnode"
 _NOTE_TEXT: Final = b"kvnode has imported these files. They lack all later writes, and may be deleted.\n"
 _STAGE: Final = "importing"
+_DATABASE: Final = "member/snap/db"
+#: Covers bbolt's two meta pages, one of which each transaction changes.
+_HEAD_BYTES: Final = 128 << 10
 
 
 class UsedByEtcdError(Exception):
@@ -53,13 +56,15 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
         DataDirectoryForeignError: Only a person can know which data are wanted.
         StorageError: etcd's database is damaged, or the directory can't be written.
     """
-    first_log = read_first_log(wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal")
-    note, stage = data_dir / _NOTE, data_dir / _STAGE
+    logs = wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal"
+    first_log = read_first_log(logs)
+    note, stage, database = data_dir / _NOTE, data_dir / _STAGE, data_dir / _DATABASE
+    has_etcd_run = first_log is None and any(logs.glob("*.wal"))
+    if note.exists() and (has_etcd_run or _is_replaced(database, note)):
+        raise _two_stores(data_dir, "files of etcd that have changed since their import")
     if read_identity(data_dir):
         if first_log and not note.exists():
             raise _two_stores(data_dir, "a new restore of etcd")
-        if note.exists() and not first_log:
-            raise _two_stores(data_dir, "files of etcd that have changed since their import")
         return
     if first_log is None:
         raise UsedByEtcdError
@@ -67,8 +72,8 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
         if not note.exists():
             if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
                 raise _two_stores(data_dir, "a new restore of etcd")
-            _build(stage, data_dir / "member/snap/db", first_log)
-            write_file(note, _NOTE_TEXT)
+            _build(stage, database, first_log)
+            _write_note(note, database)
         if not read_identity(stage):
             raise DataDirectoryForeignError(
                 str(data_dir),
@@ -76,6 +81,33 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
                 " replace the member, or restore all members again",
             )
         _move_up(stage)
+
+
+def _write_note(note: Path, database: Path) -> None:
+    """The note gets the database's time, both as its own and in its text."""
+    time_s = int(database.stat().st_mtime)
+    write_file(note, _NOTE_TEXT + _head_line(database) + _time_line(database))
+    os.utime(note, (time_s, time_s))
+
+
+def _is_replaced(database: Path, note: Path) -> bool:
+    """Only the time shows a second restore of the same snapshot.
+
+    If the note has lost its time too, the whole directory was copied, and times say nothing.
+    """
+    if not database.exists():
+        return False
+    text = note.read_bytes()
+    return _head_line(database) not in text or (_time_line(note) in text and _time_line(database) not in text)
+
+
+def _head_line(database: Path) -> bytes:
+    with database.open("rb") as file:
+        return f"head: {hashlib.sha256(file.read(_HEAD_BYTES)).hexdigest()}\n".encode()
+
+
+def _time_line(path: Path) -> bytes:
+    return b"modified: %d\n" % int(path.stat().st_mtime)
 
 
 def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
