@@ -601,6 +601,9 @@ class Applier:
         result = yield from following.steps(payload, self._batch)
         if following.writer_phase != phase:
             self.history.end(revision, self._batch)
+            if phase == FollowState.NONE and following.has_level_2:
+                # The source's past becomes this cluster's, and it wasn't empty while this cluster was.
+                self.history.times.forget_runs(self._batch)
         self.history.compacted(store.writer_compact_revision, self._batch)
         return result
 

@@ -71,6 +71,11 @@ class TimeMap:
             self.stamps.close(revision, batch)
             self._save(batch)
 
+    def forget_runs(self, batch: Writes) -> None:
+        """Make all earlier times unknown.  The last run must have ended."""
+        self.runs = []
+        self._save(batch)
+
     def _save(self, batch: Writes) -> None:
         self._trusted = None
         batch.put(_RUNS_KEY, ClockRuns(runs=self.runs).SerializeToString())
