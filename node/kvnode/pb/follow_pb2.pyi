@@ -428,6 +428,7 @@ class RelayRequest(_message.Message):
     ANSWERS_FIELD_NUMBER: _builtins.int
     IS_LEAVING_FIELD_NUMBER: _builtins.int
     SPARES_PROBES_FIELD_NUMBER: _builtins.int
+    CLOCK_MS_FIELD_NUMBER: _builtins.int
     follower: _builtins.int
     source_revision: _builtins.int
     """0 if the source didn't answer."""
@@ -436,6 +437,8 @@ class RelayRequest(_message.Message):
     """Send no more calls, and end the stream once all are answered."""
     spares_probes: _builtins.bool
     """The source can be stopped without an alarm, so its health probes survive a switch."""
+    clock_ms: _builtins.int
+    """When the report was made, by the follower's monotonic clock.  0 from version 0.2.0."""
     @_builtins.property
     def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___RelayAnswer]: ...
     def __init__(
@@ -447,10 +450,11 @@ class RelayRequest(_message.Message):
         answers: _abc.Iterable[Global___RelayAnswer] | None = ...,
         is_leaving: _builtins.bool = ...,
         spares_probes: _builtins.bool = ...,
+        clock_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "follower", b"follower", "is_leaving", b"is_leaving", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "clock_ms", b"clock_ms", "follower", b"follower", "is_leaving", b"is_leaving", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

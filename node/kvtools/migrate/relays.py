@@ -104,6 +104,7 @@ class Relays:
             problem=self._passing.problem,
             is_leaving=self._is_leaving,
             spares_probes=self._passing.spares_probes,
+            clock_ms=round(asyncio.get_running_loop().time() * 1000),
         )
 
     async def _keep(self, url: str) -> None:

@@ -20,6 +20,8 @@ __all__ = ["Link", "Relay"]
 SILENT_S: Final = 5.0
 #: If more reports wait for their revision, newer ones are dropped, and the lag seems longer than it is.
 MAX_REPORTS: Final = 10_000
+#: The follower's clock may be slower than this member's by this share, without seeming to lag.
+MAX_DRIFT: Final = 0.01
 
 
 class Link:
@@ -35,6 +37,14 @@ class Link:
         #: By the call's ID.  The result is None if the stream has ended.
         self.answers: dict[int, asyncio.Future[RelayAnswer | None]] = {}
         self.parts: dict[int, list[bytes]] = {}
+        #: When the last report was made, by this member's clock and by the follower's.
+        self.reported_s, self._clock_ms = math.inf, 0
+
+    def date_report(self, clock_ms: int) -> None:
+        """A report can wait for long in a buffer, if the network or this member stalls."""
+        since_last_s = max(clock_ms - self._clock_ms, 0) / 1000 if clock_ms else math.inf
+        self.reported_s = min(self.heard_s, self.reported_s + since_last_s * (1 + MAX_DRIFT))
+        self._clock_ms = clock_ms
 
 
 class Relay:
@@ -81,11 +91,12 @@ class Relay:
             return
         link.follower, link.problem = message.follower, message.problem
         link.spares_probes = message.spares_probes
+        link.date_report(message.clock_ms)
         if message.source_revision and link.follower == self._state.applier.following.state.follower:
             self._source_revision = message.source_revision
             self._use_reports()
             if len(self._reports) < MAX_REPORTS:
-                self._reports.append((message.source_revision, link.heard_s))
+                self._reports.append((message.source_revision, link.reported_s))
 
     @property
     def link(self) -> Link | None:
