@@ -19,7 +19,7 @@ __all__ = [
 ]
 
 #: A block starts a line, so one that is commented out doesn't count.
-_BLOCK = re.compile(r"^-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.M | re.S)
+_BLOCK = re.compile(r"^-----BEGIN ([A-Z0-9 ]+)-----([^-]*(?:-(?!----)[^-]*)*)-----END \1-----", re.M)
 CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE")
 #: DER starts with a sequence, here one that is longer than 127 bytes.
 _DER_STARTS = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x84")
