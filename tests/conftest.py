@@ -62,6 +62,8 @@ SLOW_FOLDERS = {"compat", "integration", "kvclient"}
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "sample(n): all cases of a test but every nth are marked nightly")
     config.addinivalue_line("markers", "fresh_processes: members start a new Python, and are not forked")
+    # On Python 3.14, Hypothesis doesn't find the owner of its own generator after the `gc.freeze` below.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
 
 
 @pytest.hookimpl(tryfirst=True)

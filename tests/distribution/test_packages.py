@@ -12,6 +12,7 @@ PACKAGES = ("node/kvnode", "node/kvclient", "node/kvtools", "operator/kvoperator
 
 
 @pytest.mark.slow
+@pytest.mark.outside  # needs git
 def test_the_wheel_has_every_module_and_static_file(tmp_path: Path) -> None:
     """A checkout runs without an __init__.py or an entry in package-data, but a wheel then lacks files."""
     sources = copy_sources(tmp_path / "sources")

@@ -661,14 +661,15 @@ def test_closing_waits_for_the_write_that_is_under_way(
 ) -> None:
     engine = new_wal(tmp_path / "log")
     begun, go_on = threading.Event(), threading.Event()
-    plain_write = power.pwritev
+    plain_write = power.pwrite
 
-    def slow(descriptor: int, data: list[bytes], at: int, flags: int) -> int:
+    def slow(descriptor: int, data: bytes, at: int) -> int:
         begun.set()
         assert go_on.wait(30)
-        return plain_write(descriptor, data, at, flags)
+        return plain_write(descriptor, data, at)
 
-    monkeypatch.setattr(os, "pwritev", slow)
+    for each in (power, os):  # a Python without RWF_DSYNC calls pwrite itself
+        monkeypatch.setattr(each, "pwrite", slow)
     writer = threading.Thread(target=write, args=(engine, [(b"a", b"1")]))
     writer.start()
     assert begun.wait(30)

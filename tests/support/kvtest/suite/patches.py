@@ -79,6 +79,7 @@ def _is_compiled(value: object) -> bool:
     return getattr(value, "__module__", None) in COMPILED_MODULES
 
 
+@functools.cache
 def _is_final(module: ModuleType, name: str) -> bool:
     """Whether a module declares the name as ``Final``, or imports it from one that does."""
     source = _source(module.__name__)
