@@ -57,8 +57,7 @@ nav:
           - Network policies: docs/guides/network-policies.md
           - A chart for a cluster: docs/guides/chart-for-a-cluster.md
           - Monitor: docs/guides/monitor.md
-          - Runbook for alerts: docs/guides/runbook.md
-          - Solve problems: docs/guides/solve-problems.md
+          - Runbook: docs/guides/runbook.md
   - Reference:
       - kvctl: docs/reference/kvctl.md
       - Flags of kvnode: docs/reference/kvnode-flags.md
