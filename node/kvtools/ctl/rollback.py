@@ -90,6 +90,10 @@ def rollback(
         raise UnsupportedFormatError("kvctl rollback has only the output formats simple and json")
     point = Point(revision, time_ms, generation)
     with Job(prefix, Mode.ROLLBACK, scratch_dir, shows_values=shows_values) as job:
+        if (keep_changes_after or 0) > job.seen_revision:
+            raise CommandFailedError(
+                f"--keep-changes-after is beyond the cluster's revision, {job.seen_revision}"
+            )
         if url is None:
             past = job.read_history(point)
         else:
@@ -168,7 +172,7 @@ def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
 
 
 def _report(job: Job, revision: int, *, is_dry_run: bool) -> None:
-    left = job.counts[Outcome.CHANGED] + job.counts[Outcome.REFUSED]
+    left = job.counts[Outcome.CHANGED] + job.counts[Outcome.REFUSED] + job.with_newer_value
     if is_dry_run:
         text = f"This was a dry run. From revision {job.seen_revision} back"
     elif left:
@@ -182,10 +186,18 @@ def _report(job: Job, revision: int, *, is_dry_run: bool) -> None:
         outcomes={outcome: job.counts[outcome] for outcome in Outcome},
         dry_run=is_dry_run,
     )
-    if left:
-        raise CommandFailedError(
-            f"the rollback is incomplete: see the keys shown as changed or refused ({left})"
+    problems = []
+    if left and not is_dry_run:
+        problems.append(
+            f"the rollback is incomplete: see the keys shown as changed, refused or lease-ended ({left})"
         )
+    if job.is_in_doubt:
+        problems.append(
+            f"the changes after revision {job.seen_revision} were compacted or can't be watched, so keys that"
+            " others have deleted meanwhile may be back: check those shown as missing"
+        )
+    if problems:
+        raise CommandFailedError("; ".join(problems))
 
 
 def _tally(job: Job) -> str:

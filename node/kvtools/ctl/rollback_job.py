@@ -4,25 +4,24 @@ import json
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Iterable
-from contextlib import ExitStack, aclosing, suppress
+from contextlib import ExitStack, aclosing
 from functools import partial
 from pathlib import Path
 
 import click
 from kvclient.client import Client
 from kvclient.errors import CompactedError, FutureRevisionError
-from kvclient.history import Ancestry, NoHistoryError, UnknownTimeError, ancestry, position_of
+from kvclient.history import NoHistoryError, UnknownTimeError
 from kvclient.keys import as_bytes
-from kvclient.keys import prefix as prefix_range
-from kvnode.pb.history_pb2 import HistoryStatusResponse, Hole
+from kvnode.pb.history_pb2 import Hole
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Point
 from kvtools.backup.generations import check_cluster
 from kvtools.backup.rollback.plan import WRITES, Mode, Outcome, Step, plan
+from kvtools.backup.rollback.rounds import ReplacedError, Rounds, status_of
 from kvtools.backup.rollback.sources import Past, Version, from_archive, from_history
 from kvtools.backup.rollback.spool import Spool, batched
-from kvtools.backup.rollback.writer import write
 from kvtools.changes.continuity import Break, Cause
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
@@ -37,14 +36,16 @@ class Job(ExitStack):
         super().__init__()
         self._prefix, self._mode, self._scratch = as_bytes(prefix), mode, scratch
         self._shows_values = shows_values
-        self._start = session().run(self._status)
+        self._start = session().run(lambda client: status_of(client, self._prefix))
         self._versions = self.enter_context(Spool[Version](scratch))
         self._steps = self.enter_context(Spool[Step](scratch))
         #: Changes after this revision are never overwritten.
         self.seen_revision = self._start.header.revision
         #: The planned outcomes; after `write`, the real ones.
         self.counts = Counter[Outcome]()
-        self.removed_with_lease = 0
+        self.removed_with_lease = self.with_newer_value = 0
+        #: Whether keys were put back without knowing what others had deleted meanwhile.
+        self.is_in_doubt = False
 
     @property
     def writes(self) -> int:
@@ -85,9 +86,12 @@ class Job(ExitStack):
             async with aclosing(batches):
                 async for steps in batches:
                     self._record(steps)
+            await status_of(client, self._prefix, self._start)
 
         try:
             session().run(work)
+        except ReplacedError as error:
+            raise CommandFailedError(str(error)) from None
         except CompactedError:
             raise CommandFailedError(
                 f"revision {self.seen_revision} was compacted before all keys were compared with it."
@@ -102,29 +106,28 @@ class Job(ExitStack):
         """Print what happens to each key.  If the plan ``was_shown``, print only where it fails."""
 
         async def work(client: Client) -> None:
-            if not _continues(await self._status(client), self._start):
-                raise CommandFailedError(
-                    "the cluster was restored or replaced meanwhile. Nothing was written"
-                )
+            rounds = Rounds(self._prefix, self._start, self.seen_revision)
             wanted = WRITES if was_shown else set(Outcome)
             for outcome in wanted:
                 del self.counts[outcome]
-            batches = write(client, (step for step in self._steps.read() if step.outcome in wanted))
+            batches = rounds.write(client, (step for step in self._steps.read() if step.outcome in wanted))
             async with aclosing(batches):
                 async for steps in batches:
-                    self.counts.update(step.outcome for step in steps)
+                    self._count(steps)
                     self._print(step for step in steps if not (was_shown and step.outcome in WRITES))
+            self.is_in_doubt = rounds.deletions.has_gap and self.counts[Outcome.MISSING] > 0
 
-        session().run(work)
+        try:
+            session().run(work)
+        except ReplacedError as error:
+            raise CommandFailedError(str(error)) from None
 
-    async def _status(self, client: Client) -> HistoryStatusResponse:
-        with suppress(NoHistoryError):
-            return await client.history.status()
-        response = await client.range(prefix_range(self._prefix).key, count_only=True)
-        return HistoryStatusResponse(header=response.header)
+    def _count(self, steps: list[Step]) -> None:
+        self.counts.update(step.outcome for step in steps)
+        self.with_newer_value += sum(step.keeps_newer_value for step in steps if step.lease_id)
 
     def _record(self, steps: list[Step]) -> None:
-        self.counts.update(step.outcome for step in steps)
+        self._count(steps)
         if self._mode is Mode.ROLLBACK:
             steps = [step for step in steps if step.outcome is not Outcome.UNCHANGED]
             self.removed_with_lease += sum(step.outcome is Outcome.REMOVED for step in steps if step.lease_id)
@@ -162,10 +165,3 @@ async def _check_history(client: Client, archive: Archive, past: Past) -> Break 
         if last > past.revision:
             return await check_cluster(client, archive, past.generation, last)
     return found
-
-
-def _continues(now: HistoryStatusResponse, start: HistoryStatusResponse) -> bool:
-    """In another history, a key may have the same mod revision and another value."""
-    if start.lineage.id:  # UNKNOWN: the history is the same, and has no term for that revision.
-        return ancestry(position_of(start.lineage), now.lineage) in (Ancestry.ANCESTOR, Ancestry.UNKNOWN)
-    return now.header.cluster_id == start.header.cluster_id and now.header.revision >= start.header.revision

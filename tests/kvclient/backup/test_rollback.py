@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -20,6 +21,7 @@ from kvtest.commands import Finished, call_kvctl
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtools.backup.rollback.plan import Outcome, Step
+from kvtools.backup.rollback.rounds import ReplacedError, Rounds, status_of
 from kvtools.backup.rollback.sources import latest_versions
 from kvtools.backup.rollback.spool import Spool
 from kvtools.backup.rollback.writer import write_batch
@@ -140,6 +142,73 @@ def test_a_repeat_finishes_the_work_and_keeps_later_changes(site: Site, space: s
     done = site.kvctl("rollback", space, "--yes", *advice.split()[-4:])
     assert done.text.endswith("2 overwritten, 2 removed, 2 changed meanwhile.\n")
     assert site.contents(space) == {"a1": "old", "a2": "theirs", "b1": "old", "b2": "theirs", "c": "theirs"}
+
+
+@pytest.mark.parametrize("compacts", [False, True])
+def test_a_key_that_was_created_and_deleted_meanwhile(site: Site, space: str, compacts: bool, capsys) -> None:
+    revision = site.fill(space, "ab", "old")
+    site.delete_prefix(space)
+
+    def meanwhile() -> None:
+        site.put(space + "a", "theirs")
+        site.delete(space + "a")
+        if compacts:
+            site.kvctl("compaction", site.put("elsewhere", ""))
+
+    assert site.roll_back(space, revision, before_answer=meanwhile) == 1
+    assert list(site.contents(space)) == (["a", "b"] if compacts else ["b"])
+    assert ("may be back" in capsys.readouterr().err) == compacts
+
+
+def test_a_killed_rollback_is_finished_by_its_advice(site: Site, space: str) -> None:
+    for group in range(60):
+        revision = site.fill(f"{space}{group:02}/", range(100), "old")
+    site.delete_prefix(space)
+    arguments = ["rollback", space, "--yes"]
+    command = [Path(sys.executable).with_name("kvctl"), *site.options, *arguments, f"--revision={revision}"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+        advice = next(line for line in process.stderr if "--keep-changes-after" in line)
+        while process.poll() is None and not site.get(space + "00/0"):
+            pass
+        process.kill()
+    site.delete(space + "00/0")
+    done = site.kvctl(*arguments, *advice.split()[-4:])
+    assert done.text.endswith("5999 put back, 1 changed meanwhile.\n")
+    assert [record.version for record in site.get_prefix(space)] == [1] * 5999
+
+
+@pytest.mark.parametrize("event", ["deletion", "restart", "wipe"])
+async def test_an_event_between_two_rounds(event: str, tmp_path: Path) -> None:
+    steps = [Step(Outcome.MISSING, b"k%04d" % number, b"old", 0) for number in range(4200)]
+    with ClusterProcesses(tmp_path) as cluster:
+        (member,) = cluster
+        async with aio.Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as client:
+            rounds = Rounds(b"k", await status_of(client, b"k"), 1).write(client, steps)
+            assert len(await anext(rounds)) < len(steps)
+            await client.put("k4199", "theirs")
+            await client.delete("k4199")
+            if event != "deletion":
+                member.kill()
+                if event == "wipe":
+                    member.wipe()
+                member.start()
+                member.wait_serving()
+            if event == "wipe":
+                with pytest.raises(ReplacedError):
+                    await anext(rounds)
+            else:
+                assert [done[-1].outcome async for done in rounds] == [Outcome.CHANGED]
+            assert await client.get("k4199") is None
+            assert (await client.get("k4198") is None) == (event == "wipe")
+
+
+def test_a_newer_value_that_stays_is_no_success(site: Site, space: str) -> None:
+    lease = site.kvctl("lease", "grant", 900).text.split()[1]
+    revision = site.put(space, "old", lease_id=int(lease, 16))
+    site.put(space, "new")
+    site.kvctl("lease", "revoke", lease)
+    done = site.kvctl("rollback", space, f"--revision={revision}", "--yes")
+    assert (done.code, "incomplete" in done.error_text, site.get(space).text) == (1, True, "new")
 
 
 def test_a_key_comes_back_only_with_its_lease(site: Site, space: str, capsys) -> None:

@@ -54,6 +54,13 @@ class Step(NamedTuple):
     #: Why the cluster has refused the write.
     reason: str = ""
 
+    @property
+    def keeps_newer_value(self) -> bool:
+        """Whether an ended lease leaves the key with another value than the old one."""
+        return (
+            self.outcome is Outcome.LEASE_ENDED and self.seen_revision > 0 and self.seen_value != self.value
+        )
+
     def size_bytes(self) -> int:
         """A transaction has the key twice: it compares the key, and writes it."""
         return 2 * len(self.key) + len(self.value) + len(self.seen_value)

@@ -30,12 +30,14 @@ _IN_FLIGHT: Final = 4
 _RETRIES: Final = 3
 
 
-async def write(client: Client, steps: Iterable[Step]) -> AsyncGenerator[list[Step], None]:
+async def write(
+    client: Client, steps: Iterable[Step], written: dict[bytes, int]
+) -> AsyncGenerator[list[Step], None]:
     """Write the steps in batches.  Yield them in order, with the outcomes that they have really had."""
     running: deque[asyncio.Task[list[Step]]] = deque()
     try:
         for batch in batched(steps, Step.size_bytes):
-            running.append(asyncio.create_task(write_batch(client, batch)))
+            running.append(asyncio.create_task(write_batch(client, batch, written)))
             if len(running) == _IN_FLIGHT:
                 yield await running.popleft()
         while running:
@@ -46,11 +48,19 @@ async def write(client: Client, steps: Iterable[Step]) -> AsyncGenerator[list[St
         await asyncio.gather(*running, return_exceptions=True)
 
 
-async def write_batch(client: Client, steps: list[Step]) -> list[Step]:
-    """Write the steps in one transaction.  If a key or a limit is in the way, write each half by itself."""
+async def write_batch(
+    client: Client, steps: list[Step], written: dict[bytes, int] | None = None
+) -> list[Step]:
+    """Write the steps in one transaction.  If a key or a limit is in the way, write each half by itself.
+
+    ``written`` gets the revision of each key whose write the cluster has confirmed.
+    """
     writes = [step for step in steps if step.outcome in WRITES]
     try:
-        if not writes or await _commit(client, _request(writes)) or await _are_done(client, writes):
+        revision = await _commit(client, _request(writes)) if writes else 0
+        if revision and written is not None:
+            written.update((step.key, revision) for step in writes)
+        if not writes or revision or await _are_done(client, writes):
             return steps
         outcome, reason = Outcome.CHANGED, ""
     except LeaseNotFoundError:
@@ -64,7 +74,7 @@ async def write_batch(client: Client, steps: list[Step]) -> list[Step]:
             step._replace(outcome=outcome, reason=reason) if step is writes[0] else step for step in steps
         ]
     half = len(steps) // 2
-    return await write_batch(client, steps[:half]) + await write_batch(client, steps[half:])
+    return await write_batch(client, steps[:half], written) + await write_batch(client, steps[half:], written)
 
 
 def _request(writes: list[Step]) -> TxnRequest:
@@ -80,9 +90,11 @@ def _request(writes: list[Step]) -> TxnRequest:
     return request
 
 
-async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) -> bool:
+async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) -> int:
+    """Return the transaction's revision, or 0 if a comparison has failed."""
     try:
-        return (await client.call(TXN, request)).succeeded
+        response = await client.call(TXN, request)
+        return response.header.revision if response.succeeded else 0
     except KvClientError as error:
         if not (error.is_maybe_applied and retries):
             raise

@@ -1,0 +1,75 @@
+"""Notices keys that others delete during a rollback.
+
+To a transaction's comparison, a key that was created and deleted again looks as if nobody had touched it.
+Only a watch shows the difference.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.errors import CompactedError
+from kvclient.keys import prefix as prefix_range
+from kvclient.watch import Watcher
+
+__all__ = ["Deletions"]
+
+#: A server whose watch is behind ignores a request for progress.
+_ASK_AGAIN_S: Final = 0.1
+#: A proxy may ignore them all.
+_MAX_UNANSWERED: Final = 600
+
+
+class Deletions:
+    """The deletions in a prefix after ``revision``."""
+
+    def __init__(self, prefix: bytes, revision: int) -> None:
+        self._keys, self._revision = prefix_range(prefix), revision
+        self._watcher: Watcher | None = None
+        self._unanswered = 0
+        #: The revision of each key's first deletion.
+        self.first: dict[bytes, int] = {}
+        #: Whether some revisions could not be read, usually because of a compaction.
+        self.has_gap = False
+
+    @asynccontextmanager
+    async def watching(self) -> AsyncIterator[None]:
+        """Within this block, `catch_up` keeps its watch open."""
+        try:
+            yield
+        finally:
+            await self._close()
+
+    async def catch_up(self, client: Client, revision: int) -> None:
+        while self._revision < revision:
+            if self._unanswered == _MAX_UNANSWERED:
+                self.has_gap = True
+                return
+            self._watcher = self._watcher or client.watch(
+                self._keys, start_revision=self._revision + 1, no_puts=True
+            )
+            try:
+                await self._read(self._watcher)
+            except CompactedError as error:
+                self.has_gap, self._revision = True, (error.compact_revision or revision + 1) - 1
+                await self._close()
+
+    def forget_until(self, last_key: bytes) -> None:
+        """Drop the keys that are done, or the rollback's own deletions would fill the memory."""
+        self.first = {key: revision for key, revision in self.first.items() if key > last_key}
+
+    async def _read(self, watcher: Watcher) -> None:
+        await watcher.request_progress()
+        self._unanswered += 1
+        with suppress(TimeoutError):
+            batch = await asyncio.wait_for(anext(watcher), _ASK_AGAIN_S)
+            for event in batch.events:
+                self.first.setdefault(event.kv.key, event.kv.mod_revision)
+            self._revision, self._unanswered = watcher.next_revision - 1, 0
+
+    async def _close(self) -> None:
+        watcher, self._watcher = self._watcher, None
+        if watcher is not None:
+            await watcher.close()
