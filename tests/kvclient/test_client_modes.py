@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import Iterator
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -43,6 +44,28 @@ async def tries_to_await(call):
         return result
 
 
+async def calls_a_hook_and_raises(call):
+    with suppress(KeyError):
+        result = call()
+        if inspect.isawaitable(result):
+            await result
+        raise KeyError
+
+
+async def replaces_if_awaitable(call):
+    result = call()
+    if inspect.isawaitable(result):
+        result = await result
+    return result
+
+
+async def awaits_another_value(call):
+    result = call()
+    for _ in range(1):
+        result = asyncio.sleep(0)
+    await result
+
+
 async def gathers_some(call):
     pending = []
     for result in [call()]:
@@ -76,6 +99,9 @@ async def names_a_task(call):
         awaits_in_an_expression,
         returns_early,
         tries_to_await,
+        calls_a_hook_and_raises,
+        replaces_if_awaitable,
+        awaits_another_value,
         gathers_some,
         queues_a_job,
         filters,
@@ -102,6 +128,25 @@ async def gathers_if_any(call):
         await asyncio.gather(*calls)
 
 
+async def adds_a_timeout(call, timeout_s=60):
+    result = call()
+    if timeout_s < 0:
+        raise ValueError
+    if timeout_s:
+        result = asyncio.wait_for(result, timeout_s)
+    await result
+
+
+async def gathers_in_chunks(call):
+    calls = []
+    for _ in range(1):
+        calls += [call()]
+        if len(calls) == 100:
+            await asyncio.gather(*calls)
+            calls = []
+    await asyncio.gather(*calls)
+
+
 async def awaits_each(call):
     for result in [call()]:
         await result
@@ -119,7 +164,16 @@ async def has_a_loop(call):
 
 
 @pytest.mark.parametrize(
-    "use", [awaits_on_each_path, gathers_if_any, awaits_each, starts_a_group, has_a_loop]
+    "use",
+    [
+        awaits_on_each_path,
+        gathers_if_any,
+        adds_a_timeout,
+        gathers_in_chunks,
+        awaits_each,
+        starts_a_group,
+        has_a_loop,
+    ],
 )
 async def test_a_certain_await_chooses_asyncio_and_warns(kv: Client, space: str, use) -> None:
     with pytest.warns(DeprecationWarning, match=r"use kvclient\.aio\.Client") as caught:
@@ -129,6 +183,8 @@ async def test_a_certain_await_chooses_asyncio_and_warns(kv: Client, space: str,
         kv.put(space, "w")
     with pytest.raises(TypeError, match="must be awaited"):
         _ = not kv.compare_and_swap(space, "v", "w")
+    with pytest.raises(TypeError, match="must be awaited"):
+        await asyncio.to_thread(lambda: kv.put(space, "w"))
     assert (await kv.get(space)).value == b"v"
     await kv.close()
 

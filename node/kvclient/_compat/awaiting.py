@@ -26,7 +26,7 @@ class _Fate(Enum):
     RETURNED = auto()
 
 
-#: What happens to a value.  A text names the object whose ``create_task`` gets it; None is anything else.
+#: What happens to a value.  A text names the object whose method starts it; None is anything else.
 _Use = _Fate | str | None
 
 _AWAITING_INSTRUCTIONS: Final = ("GET_AWAITABLE", "BEFORE_ASYNC_WITH", "GET_AITER")
@@ -50,6 +50,8 @@ _AWAITED_PARAMETERS: Final = ("arg", "coro", "coro_or_future", "cm", "fs", "fut"
 _TASK_OWNER: Final = re.compile(r"(asyncio|uvloop)\.(TaskGroup|(get_running|get_event|new_event)_loop)\(\)")
 #: Expressions whose value contains the value of a part.
 _CONTAINERS: Final = (ast.List, ast.Tuple, ast.Set, ast.ListComp, ast.SetComp, ast.GeneratorExp)
+#: Modules that call functions for a program, and never await their results.
+_RUNNERS: Final = ("asyncio.events", "concurrent.futures.thread", "threading")
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Module)
 
 
@@ -59,7 +61,9 @@ def awaits_result(frame: FrameType | None) -> bool:
         code = frame.f_code
         use = _use_at(code, code.co_filename, frame.f_lasti)
         if isinstance(use, str):
-            return isinstance(_value_of(use, frame), asyncio.AbstractEventLoop | asyncio.TaskGroup)
+            return isinstance(
+                _value_of(use, frame), asyncio.AbstractEventLoop | asyncio.TaskGroup | asyncio.Runner
+            )
         if use is not _Fate.RETURNED or code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
             return use is _Fate.AWAITED
         frame = frame.f_back
@@ -68,7 +72,17 @@ def awaits_result(frame: FrameType | None) -> bool:
 
 def drops_result(frame: FrameType, method: str) -> bool:
     """Return whether ``frame`` calls ``method``, and discards the result or only tests its truth."""
-    return _dropped_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) == method
+    return _dropped_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) == method or _is_callback(frame)
+
+
+def _is_callback(frame: FrameType | None) -> bool:
+    while frame is not None and not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
+        if frame.f_globals.get("__name__") in _RUNNERS:
+            return True
+        if _use_at(frame.f_code, frame.f_code.co_filename, frame.f_lasti) is not _Fate.RETURNED:
+            break
+        frame = frame.f_back
+    return False
 
 
 def _value_of(dotted_name: str, frame: FrameType) -> object:
@@ -154,6 +168,8 @@ class _Source:
                 return self._use_as_argument(parent, value)
             case ast.Assign(targets=[target]) | ast.AnnAssign(target=target):
                 return self._use_of_variable(target, seen, is_collection=is_collection)
+            case ast.AugAssign(target=target) if is_collection:
+                return self._use_of_variable(target, seen, is_collection=True)
             case ast.For(target=target) if is_collection:
                 return self._use_of_variable(target, seen, is_collection=False)
             case ast.IfExp() | ast.Starred() | ast.keyword() if not self.drops(value):
@@ -167,28 +183,39 @@ class _Source:
             return None
         if name in _AWAITING_FUNCTIONS or name.endswith((".run_until_complete", ".enter_async_context")):
             return _Fate.AWAITED
-        if not isinstance(call.func, ast.Attribute) or call.func.attr != "create_task":
+        if not isinstance(call.func, ast.Attribute) or call.func.attr not in ("create_task", "run"):
             return None
-        # Synchronous job queues have a method of this name too.
+        # Synchronous job queues have methods of these names too.
         owner = call.func.value
         origins = [part for each in self._mentions(owner, ast.Store) for part in self._siblings(each)]
         is_known = any(_TASK_OWNER.fullmatch(self._full_name(each)) for each in [owner, *origins])
         return _Fate.AWAITED if is_known else ast.unparse(owner)
 
     def _use_of_variable(self, variable: ast.expr, seen: frozenset[ast.AST], *, is_collection: bool) -> _Use:
-        # With a second assignment, the awaited value might be the other one.
-        if len(self._mentions(variable, ast.Store)) != 1:
+        if (assignments := self._reassignments(variable, is_collection=is_collection)) is None:
             return None
         reads = self._mentions(variable, ast.Load)
         uses = {read: use for read in reads if (use := self.use(read, seen, is_collection=is_collection))}
         for use in sorted(set(uses.values()), key=lambda use: use is not _Fate.AWAITED):
             nodes = {read for read in uses if uses[read] == use}
-            goals = Goals(nodes, ast.unparse(variable) if is_collection else None)
+            goals = Goals(nodes, ast.unparse(variable) if is_collection else None, assignments)
             # One method may set an attribute, and another await it.
             others = {self._scope(read) for read in nodes} - {self._scope(variable)}
             if goals.are_reached(self._code_after(variable)) or any(goals.are_reached([f]) for f in others):
                 return use
         return None
+
+    def _reassignments(self, variable: ast.expr, *, is_collection: bool) -> set[ast.AST] | None:
+        """Return the statements that may replace the variable's value, or None if their order is unknown."""
+        stores = self._mentions(variable, ast.Store)
+        if len(stores) == 1:
+            return set()
+        statements = {self._parents[each] for each in stores}
+        scopes = {self._scope(each) for each in stores + self._mentions(variable, ast.Load)}
+        are_plain = all(isinstance(each, ast.Assign | ast.AnnAssign | ast.AugAssign) for each in statements)
+        if not (statements and are_plain and len(scopes) == 1):
+            return None
+        return {each for each in statements if not (is_collection and isinstance(each, ast.AugAssign))}
 
     def _code_after(self, node: ast.AST) -> Iterator[ast.AST]:
         """Yield the statements that follow ``node`` in its block, and in the blocks around that."""

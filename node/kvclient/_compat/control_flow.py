@@ -2,7 +2,7 @@
 
 import ast
 import re
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass
 
 __all__ = ["Goals"]
@@ -15,14 +15,18 @@ class Goals:
     nodes: Set[ast.AST]
     #: The variable's name, if it is a list of calls.  Tests of its length only delay the ``await``.
     collection: str | None
+    #: The statements that give the variable another value.
+    assignments: Set[ast.AST]
 
     def are_reached(self, code: Iterable[ast.AST]) -> bool | None:
-        """Return True if each path reaches a goal or raises, False if one leaves before, and else None."""
+        """Return True if each path reaches a goal, False if one loses the value before, and else None."""
         return next((found for node in code if (found := self._reached_in(node)) is not None), None)
 
     def _reached_in(self, node: ast.AST) -> bool | None:
-        if node in self.nodes or isinstance(node, ast.Raise):
+        if node in self.nodes:
             return True
+        if node in self.assignments:
+            return bool(self.are_reached(ast.iter_child_nodes(node)))
         match node:
             case ast.If(test, body, orelse):
                 return self._reached_in(test) or self._reached_in_all(test, body, orelse)
@@ -35,17 +39,23 @@ class Goals:
             case ast.Try(body, handlers, orelse, finalbody):
                 # `try: await result` with `except TypeError` is a way to accept both kinds of results.
                 is_probe = any(each.type and ast.unparse(each.type) == "TypeError" for each in handlers)
-                return None if is_probe else self.are_reached([*finalbody, *body, *orelse])
-            case ast.Return() | ast.Continue() | ast.Break():
+                found = None if is_probe else self.are_reached([*finalbody, *body, *orelse])
+                return self._skip(node) if found is None else found
+            case ast.Return() | ast.Continue() | ast.Break() | ast.Raise():
                 return bool(self.are_reached(ast.iter_child_nodes(node)))
             case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.For() | ast.AsyncFor() | ast.While():
                 # Their jumps and errors say nothing about the code after them.
                 if self.nodes.isdisjoint(ast.walk(node)):
-                    return None
+                    return self._skip(node)
         return self.are_reached(ast.iter_child_nodes(node))
 
-    def _reached_in_all(self, test: ast.expr, *branches: Iterable[ast.AST]) -> bool | None:
-        found = [self.are_reached(branch) for branch in branches]
+    def _skip(self, node: ast.AST) -> bool | None:
+        return None if self.assignments.isdisjoint(ast.walk(node)) else False
+
+    def _reached_in_all(self, test: ast.expr, *branches: Sequence[ast.AST]) -> bool | None:
+        # A branch that raises is a guard, unless there is no other.
+        usual = [branch for branch in branches if not (branch and isinstance(branch[-1], ast.Raise))]
+        found = [self.are_reached(branch) for branch in usual or branches]
         name = re.escape(self.collection or "")
         if name and re.fullmatch(rf"(not )?({name}|len\({name}\).*)", ast.unparse(test)):
             return any(found) or None
