@@ -294,7 +294,8 @@ class Following:
     def _note(self, request: FollowRequest) -> None:
         if self.has_level_2:
             state = self._state
-            state.source_mark = request.source_mark or state.source_mark
+            if request.source_mark:
+                state.source_mark, state.is_unchecked = request.source_mark, request.is_unchecked
             state.synced_ms = request.synced_ms or state.synced_ms
             state.source_revision = request.source_revision or state.source_revision
 
@@ -318,6 +319,8 @@ class Following:
     def _check_filled(self) -> None:
         if self._state.phase == FollowState.FILLING:
             raise FollowRefusedError("this cluster is still being filled, so its data is incomplete")
+        if self._state.is_unchecked:
+            raise FollowRefusedError("the fill was interrupted, and no follower has checked its result yet")
 
     def _promote(self, request: FollowRequest, batch: WriteBatch) -> None:
         state = self._state

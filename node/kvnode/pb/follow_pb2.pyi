@@ -89,6 +89,7 @@ class FollowState(_message.Message):
     FENCED_BY_FIELD_NUMBER: _builtins.int
     REPLACED_BY_FIELD_NUMBER: _builtins.int
     LIFTED_ID_FIELD_NUMBER: _builtins.int
+    IS_UNCHECKED_FIELD_NUMBER: _builtins.int
     phase: Global___FollowState.Phase.ValueType
     source_id: _builtins.int
     """The source's cluster ID, and its endpoints for people to read."""
@@ -129,6 +130,8 @@ class FollowState(_message.Message):
     replaced_by: _builtins.str
     lifted_id: _builtins.int
     """The last switch that has lifted its fence here.  Its STOP_WRITES may still be under way."""
+    is_unchecked: _builtins.bool
+    """A fill was resumed without a proof, and may have mixed two histories.  Needs level 2."""
     def __init__(
         self,
         *,
@@ -156,10 +159,11 @@ class FollowState(_message.Message):
         fenced_by: _builtins.int = ...,
         replaced_by: _builtins.str = ...,
         lifted_id: _builtins.int = ...,
+        is_unchecked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_id", b"alarm_id", "attempt", b"attempt", "fence_id", b"fence_id", "fenced_by", b"fenced_by", "first_staged", b"first_staged", "follower", b"follower", "lifted_id", b"lifted_id", "passes_on", b"passes_on", "pause_ms", b"pause_ms", "phase", b"phase", "problem", b"problem", "refusal", b"refusal", "replaced_by", b"replaced_by", "skips_hash", b"skips_hash", "source", b"source", "source_id", b"source_id", "source_mark", b"source_mark", "source_revision", b"source_revision", "staged_bytes", b"staged_bytes", "staged_steps", b"staged_steps", "switch_id", b"switch_id", "switched_revision", b"switched_revision", "synced_ms", b"synced_ms", "was_forced", b"was_forced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_id", b"alarm_id", "attempt", b"attempt", "fence_id", b"fence_id", "fenced_by", b"fenced_by", "first_staged", b"first_staged", "follower", b"follower", "is_unchecked", b"is_unchecked", "lifted_id", b"lifted_id", "passes_on", b"passes_on", "pause_ms", b"pause_ms", "phase", b"phase", "problem", b"problem", "refusal", b"refusal", "replaced_by", b"replaced_by", "skips_hash", b"skips_hash", "source", b"source", "source_id", b"source_id", "source_mark", b"source_mark", "source_revision", b"source_revision", "staged_bytes", b"staged_bytes", "staged_steps", b"staged_steps", "switch_id", b"switch_id", "switched_revision", b"switched_revision", "synced_ms", b"synced_ms", "was_forced", b"was_forced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -276,6 +280,7 @@ class FollowRequest(_message.Message):
     SOURCE_MARK_FIELD_NUMBER: _builtins.int
     SYNCED_MS_FIELD_NUMBER: _builtins.int
     SOURCE_REVISION_FIELD_NUMBER: _builtins.int
+    IS_UNCHECKED_FIELD_NUMBER: _builtins.int
     step: Global___FollowRequest.Step.ValueType
     attempt: _builtins.int
     data: _builtins.bytes
@@ -292,6 +297,8 @@ class FollowRequest(_message.Message):
     synced_ms: _builtins.int
     """The member that takes a NOTE, PROMOTE or FORCE_SWITCH adds what it has heard."""
     source_revision: _builtins.int
+    is_unchecked: _builtins.bool
+    """Stored together with `source_mark`."""
     @_builtins.property
     def attach(self) -> Global___FollowState:
         """Its source_id, source, follower, attempt and passes_on count."""
@@ -313,10 +320,11 @@ class FollowRequest(_message.Message):
         source_mark: _builtins.bytes = ...,
         synced_ms: _builtins.int = ...,
         source_revision: _builtins.int = ...,
+        is_unchecked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "attempt", b"attempt", "data", b"data", "is_last", b"is_last", "kept", b"kept", "pause_ms", b"pause_ms", "revision", b"revision", "skips_hash", b"skips_hash", "source_mark", b"source_mark", "source_revision", b"source_revision", "step", b"step", "switch_id", b"switch_id", "synced_ms", b"synced_ms", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "attempt", b"attempt", "data", b"data", "is_last", b"is_last", "is_unchecked", b"is_unchecked", "kept", b"kept", "pause_ms", b"pause_ms", "revision", b"revision", "skips_hash", b"skips_hash", "source_mark", b"source_mark", "source_revision", b"source_revision", "step", b"step", "switch_id", b"switch_id", "synced_ms", b"synced_ms", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -429,6 +437,7 @@ class RelayRequest(_message.Message):
     IS_LEAVING_FIELD_NUMBER: _builtins.int
     SPARES_PROBES_FIELD_NUMBER: _builtins.int
     CLOCK_MS_FIELD_NUMBER: _builtins.int
+    HAS_RIVAL_FIELD_NUMBER: _builtins.int
     follower: _builtins.int
     source_revision: _builtins.int
     """0 if the source didn't answer."""
@@ -439,6 +448,8 @@ class RelayRequest(_message.Message):
     """The source can be stopped without an alarm, so its health probes survive a switch."""
     clock_ms: _builtins.int
     """When the report was made, by the follower's monotonic clock.  0 from version 0.2.0."""
+    has_rival: _builtins.bool
+    """The source answers, and has the fence of another cluster's switch."""
     @_builtins.property
     def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___RelayAnswer]: ...
     def __init__(
@@ -451,10 +462,11 @@ class RelayRequest(_message.Message):
         is_leaving: _builtins.bool = ...,
         spares_probes: _builtins.bool = ...,
         clock_ms: _builtins.int = ...,
+        has_rival: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "clock_ms", b"clock_ms", "follower", b"follower", "is_leaving", b"is_leaving", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "clock_ms", b"clock_ms", "follower", b"follower", "has_rival", b"has_rival", "is_leaving", b"is_leaving", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

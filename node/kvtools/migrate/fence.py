@@ -14,9 +14,16 @@ from kvclient.client import Client
 from kvclient.errors import KvClientError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
-from kvclient.methods import ALARM, DELETE_RANGE, LEASE_GRANT
+from kvclient.methods import ALARM, DELETE_RANGE, LEASE_GRANT, MEMBER_LIST
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
-from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, LeaseGrantRequest
+from kvnode.pb.rpc_pb2 import (
+    AlarmMember,
+    AlarmRequest,
+    AlarmType,
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    MemberListRequest,
+)
 from kvnode.storage.snapshots import MAGIC
 
 from kvtools.changes.reader import current
@@ -59,6 +66,16 @@ class Fence:
             "the source has a CORRUPT alarm and takes no writes.  Perhaps another cluster has taken over, or"
             " a switch was interrupted; find out why before you force one, or run `kvctl alarm disarm` there"
         )
+
+    async def has_rival(self) -> bool:
+        """Whether another switch has stopped the source.  A real alarm names a member or has no claim."""
+        if (await _status(self._source)).state.fenced_by not in (0, self._owner):
+            return True
+        members = (await self._source.call(MEMBER_LIST, MemberListRequest())).members
+        owners = {alarm.memberID for alarm in await self._alarms()} - {member.ID for member in members}
+        if _NO_ID in owners:
+            return min(await self._claims(), default=self._claim) != self._claim
+        return bool(owners - {self._owner})
 
     async def check_in_charge(self) -> None:
         """Refuse if another cluster takes the writes.  Stopping the source wouldn't stop that one."""

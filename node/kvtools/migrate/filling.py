@@ -49,6 +49,7 @@ async def fill(
     scratch: Path | None,
     *,
     mark: bytes = b"",
+    is_unchecked: bool = False,
     stages: bool = False,
     digests: set[int] | None = None,
 ) -> None:
@@ -56,6 +57,7 @@ async def fill(
 
     Args:
         mark: The cluster stores it together with the first records.
+        is_unchecked: Whether the cluster must refuse to switch until the result has been compared.
         stages: Whether the cluster gets all steps before it carries out the first.
         digests: See `fill_requests`.
     """
@@ -68,7 +70,7 @@ async def fill(
             reported_s, sent_bytes = loop.time(), 0
             while (request := await reading) is not None:
                 reading = loop.run_in_executor(thread, next, requests, None)
-                request.source_mark = mark
+                request.source_mark, request.is_unchecked = mark, is_unchecked
                 if stages:
                     request = FollowRequest(step=FollowRequest.STAGE, data=request.SerializeToString())
                 await steps.send(request)

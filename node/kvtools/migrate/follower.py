@@ -162,10 +162,10 @@ class Follower:
         await asyncio.sleep(self._pause_s)
         self._pause_s = min(2 * self._pause_s, _MAX_RETRY_S)
 
-    def _set_problem(self, problem: str) -> None:
+    def _set_problem(self, problem: str, *, has_rival: bool = False) -> None:
         if problem and problem != self._passing.problem:
             log.warning("%s", problem)
-        self._passing.problem = problem
+        self._passing.problem, self._relays.has_rival = problem, has_rival
         self._relays.report()
 
     async def _status(self) -> FollowStatusResponse:
@@ -275,9 +275,10 @@ class Follower:
 
     async def _look_for_fences(self, source: Client, state: FollowState) -> None:
         self._passing.spares_probes = not await needs_alarm(source)
-        obstacle = await Fence(source, state.fence_id, self._raised).obstacle()
+        fence = Fence(source, state.fence_id, self._raised)
+        obstacle = await fence.obstacle()
         self._is_source_stopped = bool(obstacle)
-        self._set_problem(obstacle)
+        self._set_problem(obstacle, has_rival=bool(obstacle) and await fence.has_rival())
 
     async def _report(self) -> None:
         while True:

@@ -25,8 +25,6 @@ __all__ = ["Proof", "check_finished_move"]
 _LOOK_S: Final = 1.0
 #: After a restart, a member's lag is too long by this many looks at most.
 _LOOKS_PER_NOTE: Final = 5
-#: As the revision of a stored mark: a fill was resumed without a proof, and may have mixed two histories.
-_UNCHECKED: Final = -1
 
 log = logging.getLogger(__name__)
 
@@ -88,11 +86,18 @@ class Proof:
             if found and found.cause is not Cause.UNPROVEN:
                 raise OtherSourceError(found.text)
             if found:
-                mark = mark._replace(revision=_UNCHECKED, term_id=0)
+                mark = mark._replace(term_id=0)  # or the next follower would take the result as proven
                 self._is_unchecked = True
         self.is_filling = True
         try:
-            await fill(self.source, steps, revision, self._scratch, mark=mark.encode())
+            await fill(
+                self.source,
+                steps,
+                revision,
+                self._scratch,
+                mark=mark.encode(),
+                is_unchecked=self._is_unchecked,
+            )
         finally:
             self.is_filling = False
         self.is_proven, self.needs_refill = not is_resumed, False
@@ -101,7 +106,7 @@ class Proof:
     async def _replace(self, steps: Steps, status: FollowStatusResponse, found: Break) -> None:
         """Follow an unproven source if a person has said so, and no revision would get a second meaning."""
         revision = status.header.revision
-        if self._is_unchecked or _noted(status.state).revision == _UNCHECKED:
+        if self._is_unchecked or status.state.is_unchecked:
             await steps.send(FollowRequest(step=FollowRequest.FILL))  # refuses clients and switches again
             raise OtherSourceError(f"{found.text}.  The fill was unfinished, so the copy can't be used")
         is_possible = found.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
@@ -137,13 +142,10 @@ class Proof:
         return Mark(0, 0, position.history_id, position.term_id)
 
 
-def _noted(state: FollowState) -> Mark:
-    return Mark.decode(state.source_mark) if state.source_mark else Mark(0, 0)
-
-
 def _mark_in(status: FollowStatusResponse) -> Mark:
     state = status.state
-    return _noted(state)._replace(
+    noted = Mark.decode(state.source_mark) if state.source_mark else Mark(0, 0)
+    return noted._replace(
         cluster_id=state.source_id, revision=status.header.revision, auth_revision=status.auth_revision
     )
 

@@ -63,7 +63,7 @@ class Relays:
         self._target, self._passing, self._follower = target, passing, follower
         self._streams: set[_Stream] = set()
         self._calls: set[asyncio.Task[None]] = set()
-        self._is_leaving = False
+        self._is_leaving = self.has_rival = False
 
     async def run(self) -> None:
         tasks: dict[str, asyncio.Task[None]] = {}
@@ -104,6 +104,7 @@ class Relays:
             problem=self._passing.problem,
             is_leaving=self._is_leaving,
             spares_probes=self._passing.spares_probes,
+            has_rival=self.has_rival,
             clock_ms=round(asyncio.get_running_loop().time() * 1000),
         )
 

@@ -58,6 +58,7 @@ async def test_one_of_two_fences_wins_at_most_and_a_real_alarm_stays(
             await fence.lift()
 
     await source.call(ALARM, CORRUPT)
+    assert not await Fence(source, 0).has_rival()  # so a standby may be forced to take over
     assert not await wins(Fence(source, 99))
     assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [0]
 
@@ -82,6 +83,8 @@ async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
 
     with FollowerProcess(old.endpoints, new.endpoints, tmp_path / "log"):
         await eventually(has_settled, "the late switch is refused")
+        with pytest.raises(FollowError, match="both would take writes"):
+            await control.force_switch(late)
     with pytest.raises(KvClientError, match=r"was switched to|corrupt cluster"):
         await source.put("key", "late")
 

@@ -148,8 +148,12 @@ async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
         await die_after("FILL", source, new)
     async with following(source, target := connect(first)):
         assert await contents(target) == await contents(source)
+    assert (await control.force_switch(target)).was_forced
     await restart(old, wipes=True)
     await write_and_compact(source, "x", "y")
+    await die_after("END_FILL", source, second)
+    with pytest.raises(FollowError, match="no follower has checked"):
+        await control.force_switch(connect(second))
     with pytest.raises(OtherSourceError, match="differs from the copy's"):
         await Follower(source, connect(second)).run()
     with pytest.raises(FollowError, match="its data is incomplete"):

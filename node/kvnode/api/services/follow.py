@@ -29,6 +29,10 @@ __all__ = ["FollowService"]
 #: A message to the follower takes no more calls once it has this size.
 MESSAGE_BYTES: Final = 256 << 10
 _VERDICT: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
+_RIVAL: Final = (
+    "another cluster has stopped the source to take over, so both would take writes.  If that cluster is gone"
+    " for good, first run `kvctl alarm disarm` at the source, or shut the source down"
+)
 
 
 class FollowService:
@@ -90,6 +94,8 @@ class FollowService:
                 raise FollowRefusedError(following.state.problem)
         elif request.step in (FollowRequest.NOTE, FollowRequest.PROMOTE, FollowRequest.FORCE_SWITCH):
             relay = member.passing.relay
+            if request.step == FollowRequest.FORCE_SWITCH and (link := relay.link) and link.has_rival:
+                raise FollowRefusedError(_RIVAL)
             request.synced_ms, request.source_revision = relay.synced_ms, relay.source_revision
         elif request.data and (following.is_filling or following.state.staged_steps):
             self._check_quota(following.state.staged_bytes)

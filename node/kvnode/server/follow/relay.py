@@ -31,7 +31,7 @@ class Link:
         self.follower = 0
         self.heard_s = -math.inf
         self.problem = ""
-        self.is_leaving = self.spares_probes = False
+        self.is_leaving = self.spares_probes = self.has_rival = False
         self.unsent: deque[RelayCall] = deque()
         self.has_unsent = asyncio.Event()
         #: By the call's ID.  The result is None if the stream has ended.
@@ -90,7 +90,7 @@ class Relay:
         if not message.follower:
             return
         link.follower, link.problem = message.follower, message.problem
-        link.spares_probes = message.spares_probes
+        link.spares_probes, link.has_rival = message.spares_probes, message.has_rival
         link.date_report(message.clock_ms)
         if message.source_revision and link.follower == self._state.applier.following.state.follower:
             self._source_revision = message.source_revision
