@@ -76,7 +76,7 @@ class _World:
         self._events: dict[str, Callable[..., None]] = {
             **{method.__name__.replace("_", "-"): method for method in methods},
             "stall-switch": partial(standbys.break_switch, freezes=True),
-            "force-switch": partial(self._on_standby, "force"),
+            "force-switch": standbys.force_switch,
             "replace-copy": partial(self._on_standby, "replace_copy"),
             "renew-standby": partial(self._on_standby, "renew"),
             "restart-standby": partial(self._on_standby, "server.restart"),

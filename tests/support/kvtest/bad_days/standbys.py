@@ -145,11 +145,9 @@ class Standby:
         self.check()
         return command.succeeded
 
-    def force(self) -> None:
+    def force(self, *, is_owed: bool) -> None:
         self.check()
-        rule = (
-            "must-take-over" if self._held != Data() and self.asked_in < 0 and not self.has_switched else ""
-        )
+        rule = "must-take-over" if is_owed and self._held != Data() and not self.has_switched else ""
         asked_s, done = time.time(), self._stage.run(self.server.url, *_SWITCH, "--force", rule=rule)
         if done.succeeded:
             self._stage.check("switch-is-true", self.server.takes_writes(), "the standby takes no writes")
@@ -185,10 +183,15 @@ class Standbys(dict[str, Standby]):
         if in_charge:
             self._stage.check("one-takes-over", len(in_charge) == 1, f"{in_charge} have taken over")
 
+    def _is_first_switch(self) -> bool:
+        return all(each.asked_in < 0 for each in self.values()) and self._source.server.takes_writes()
+
+    def force_switch(self, name: str = "a") -> None:
+        self[name].force(is_owed=self._is_first_switch())
+
     def switch(self, name: str = "a") -> None:
         standby = self[name]
-        is_first = all(each.asked_in < 0 for each in self.values())
-        is_owed = is_first and standby.must_follow and self._source.server.takes_writes()
+        is_owed = standby.must_follow and self._is_first_switch()
 
         def switches() -> bool:
             standby.settle()

@@ -10,7 +10,7 @@ from kvtest.bad_days.stories import shrink, story_of
 from kvtest.programs import program
 from kvtest.released.checkouts import unpack
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 @pytest.fixture(scope="module")
