@@ -28,6 +28,7 @@ from kvtools.changes.threads import in_thread, until_one_fails
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
+from kvoperator.clients.tls import client_config
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 
 __all__ = ["ArchiverService", "client_tls"]
@@ -49,9 +50,7 @@ def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsCon
         return
     with tempfile.NamedTemporaryFile("w", suffix=".crt") as authorities:
         print((directory / "ca.crt").read_text(), more_authorities, sep="\n", file=authorities, flush=True)
-        yield TlsConfig(
-            ca_file=Path(authorities.name), cert_file=directory / "tls.crt", key_file=directory / "tls.key"
-        )
+        yield replace(client_config(directory), ca_file=Path(authorities.name))
 
 
 class ArchiverService:

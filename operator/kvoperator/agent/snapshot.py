@@ -13,7 +13,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from kvclient import KvClientError, TlsConfig
+from kvclient import KvClientError
 from kvclient.aio import Client
 from kvclient.maintenance import SnapshotChunk
 from kvclient.tokens import Credentials
@@ -21,6 +21,7 @@ from kvtools.stores import Key, pack
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
+from kvoperator.clients.tls import client_config
 
 __all__ = ["SnapshotResult", "take_snapshot"]
 
@@ -68,13 +69,7 @@ async def take_snapshot(
     from kvnode.storage.errors import SnapshotError
     from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader
 
-    tls = None
-    if tls_directory is not None:
-        tls = TlsConfig(
-            ca_file=tls_directory / "ca.crt",
-            cert_file=tls_directory / "tls.crt",
-            key_file=tls_directory / "tls.key",
-        )
+    tls = None if tls_directory is None else client_config(tls_directory)
     reader = SnapshotReader("the stream", allows_digest=True)
 
     async def checked() -> AsyncGenerator[SnapshotChunk]:

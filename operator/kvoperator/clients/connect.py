@@ -11,7 +11,8 @@ from typing import Final
 from kvclient.tokens import Credentials
 
 from kvoperator.clients.kube import SECRETS, KubeApi
-from kvoperator.clients.member import MemberApi, MemberClient, client_context
+from kvoperator.clients.member import MemberApi, MemberClient
+from kvoperator.clients.tls import client_context
 from kvoperator.errors import MemberError
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model.spec import ClusterSpec

@@ -8,7 +8,6 @@ import asyncio
 import copy
 import logging
 import re
-import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
@@ -18,7 +17,7 @@ from typing import Final, Protocol, TypeVar
 
 import aiohttp
 from google.protobuf.json_format import Parse, ParseError
-from kvclient import KvClientError, LearnerNotReadyError, TlsConfig, UnhealthyClusterError
+from kvclient import KvClientError, LearnerNotReadyError, UnhealthyClusterError
 from kvclient.aio import Client
 from kvclient.errors import (
     AuthenticationFailedError,
@@ -32,10 +31,11 @@ from kvnode.status import StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
 from kvoperator.clients.following import FollowingApi, following_of
+from kvoperator.clients.tls import client_config, client_context
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError, MemberTooOldError
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 
-__all__ = ["MemberApi", "MemberClient", "MemberReport", "client_context"]
+__all__ = ["MemberApi", "MemberClient", "MemberReport"]
 
 logger = logging.getLogger(__name__)
 
@@ -71,16 +71,6 @@ class _Answer:
     status: MemberStatus | None = None
     membership: Membership | None = None
     problem: str = ""
-
-
-def client_context(directory: Path) -> ssl.SSLContext:
-    """The TLS settings for HTTP, from the files of a Secret. Raises OSError if they can't be used."""
-    context = ssl.create_default_context(cafile=directory / "ca.crt")
-    # Like the members: an intermediate CA may end a chain, and Python 3.13's strict checks are off.
-    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
-    # An encrypted key is an error: without a password here, OpenSSL would ask for one on the terminal.
-    context.load_cert_chain(directory / "tls.crt", directory / "tls.key", password="")
-    return context
 
 
 def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
@@ -170,15 +160,7 @@ class MemberClient:
     def __init__(self, tls_directory: Path | None = None, credentials: Credentials | None = None) -> None:
         self._credentials = credentials
         self._tls_directory = tls_directory
-        self._tls = (
-            None
-            if tls_directory is None
-            else TlsConfig(
-                ca_file=tls_directory / "ca.crt",
-                cert_file=tls_directory / "tls.crt",
-                key_file=tls_directory / "tls.key",
-            )
-        )
+        self._tls = None if tls_directory is None else client_config(tls_directory)
 
     def _client(self, endpoints: Sequence[str], timeout_s: float) -> Client:
         return Client(
