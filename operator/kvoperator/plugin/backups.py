@@ -19,7 +19,7 @@ from kvoperator.plugin.lifecycle import new_token
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.places import with_place
 from kvoperator.plugin.session import plugin_session
-from kvoperator.plugin.waiting import Patience, note, require_operator, waits
+from kvoperator.plugin.waiting import WaitOptions, note, require_operator, waits
 
 __all__ = ["backup"]
 
@@ -31,7 +31,7 @@ _BACKUP_NOW: Final = f"{names.GROUP}/backup-now"
 @with_place("--to", "Create a KVSnapshot with this target")
 @click.option("--name", "snapshot_name", metavar="NAME", help="Name of the KVSnapshot.  [default: a new one]")
 @waits
-def now(name: str | None, place: Json | None, snapshot_name: str | None, patience: Patience) -> None:
+def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: WaitOptions) -> None:
     """Take a backup now, and wait until it is stored.
 
     Without --to, it goes into the archive of spec.backup. If the cluster has none, it becomes a KVSnapshot
@@ -41,7 +41,7 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, patienc
     if place is None and cluster.spec.get("backup"):
         if snapshot_name:
             raise click.UsageError("--name needs --to: backups in the archive have no names")
-        _into_archive(cluster, patience)
+        _into_archive(cluster, wait)
         return
     if cluster.spec.get("hibernated"):
         require_operator(cluster)
@@ -51,7 +51,7 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, patienc
     metadata = {"name": snapshot_name} if snapshot_name else {"generateName": f"{cluster.name}-"}
     manifest = {"apiVersion": names.API_VERSION, "kind": "KVSnapshot", "metadata": metadata}
     made = cluster.kubectl.create({**manifest, "spec": {**spec, "clusterRef": {"name": cluster.name}}})
-    _await_snapshot(cluster, made["metadata"]["name"], patience)
+    _await_snapshot(cluster, made["metadata"]["name"], wait)
 
 
 def _allow(cluster: Cluster, place: Json) -> None:
@@ -73,7 +73,7 @@ def _last_settings(cluster: Cluster) -> Json:
     )
 
 
-def _await_snapshot(cluster: Cluster, name: str, patience: Patience) -> None:
+def _await_snapshot(cluster: Cluster, name: str, wait: WaitOptions) -> None:
     status: Json = {}
 
     def look() -> tuple[bool, str]:
@@ -86,7 +86,7 @@ def _await_snapshot(cluster: Cluster, name: str, patience: Patience) -> None:
         state = ": ".join(filter(None, (status.get("phase"), status["message"])))
         return status.get("phase") == "Succeeded", state or "waiting for the operator"
 
-    if patience.until(
+    if wait.until(
         look, afterwards=f"To see how far it is: kubectl get kvsnapshot {name} -n {cluster.namespace}"
     ):
         file = status.get("artifact") or {}
@@ -94,7 +94,7 @@ def _await_snapshot(cluster: Cluster, name: str, patience: Patience) -> None:
         click.echo(file.get("uri"))
 
 
-def _into_archive(cluster: Cluster, patience: Patience) -> None:
+def _into_archive(cluster: Cluster, wait: WaitOptions) -> None:
     require_operator(cluster)
     token = new_token()
     cluster.annotate(_BACKUP_NOW, token)
@@ -115,7 +115,7 @@ def _into_archive(cluster: Cluster, patience: Patience) -> None:
 
     if cluster.condition("BackupReady").get("status") == "False":
         note(f"Backups have a problem: {cluster.condition('BackupReady').get('message')}")
-    if done := patience.for_cluster(cluster, is_done):
+    if done := wait.for_cluster(cluster, is_done):
         click.echo(f"The archive has revision {done.status('backup', 'lastSuccessRevision')}:")
         click.echo(done.status("backup", "location"))
 

@@ -14,7 +14,7 @@ from kvoperator.plugin.cluster import Cluster, is_pod_ready
 from kvoperator.plugin.kubectl import Json, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.session import plugin_session
-from kvoperator.plugin.waiting import YES, Patience, confirm, require_operator, waits
+from kvoperator.plugin.waiting import YES, WaitOptions, confirm, require_operator, waits
 
 __all__ = ["hibernate", "new_token", "promote", "restart", "retry_upgrade", "wake"]
 
@@ -31,7 +31,7 @@ def new_token() -> str:
 @CLUSTER_ARGUMENT
 @YES
 @waits
-def hibernate(name: str | None, yes: bool, patience: Patience) -> None:
+def hibernate(name: str | None, yes: bool, wait: WaitOptions) -> None:
     """Stop all pods, and keep the volumes. The cluster serves no client until you wake it."""
     cluster = plugin_session().choose(name)
     require_operator(cluster, may_sleep=True)
@@ -40,7 +40,7 @@ def hibernate(name: str | None, yes: bool, patience: Patience) -> None:
             cluster, "this stops all members, and clients lose their connections. The data stays.", yes=yes
         )
         cluster.patch({"spec": {"hibernated": True}})
-    if patience.for_cluster(cluster, lambda now: now.is_observed and now.holds("Hibernated")):
+    if wait.for_cluster(cluster, lambda now: now.is_observed and now.holds("Hibernated")):
         waking = with_context(cluster.command(f"wake {cluster.name}"))
         click.echo(f"{cluster} is hibernated. To wake it: {waking}")
 
@@ -48,14 +48,14 @@ def hibernate(name: str | None, yes: bool, patience: Patience) -> None:
 @click.command("wake")
 @CLUSTER_ARGUMENT
 @waits
-def wake(name: str | None, patience: Patience) -> None:
+def wake(name: str | None, wait: WaitOptions) -> None:
     """Start the members of a hibernated cluster, and wait until it serves."""
     cluster = plugin_session().choose(name)
     require_operator(cluster, may_sleep=True)
     if cluster.spec.get("hibernated"):
         cluster.patch({"spec": {"hibernated": None}})
     # The quorum is there before the client Service has a ready pod to send clients to.
-    if patience.for_cluster(
+    if wait.for_cluster(
         cluster, lambda now: now.is_observed and now.holds("Available") and bool(now.status("readyReplicas"))
     ):
         click.echo(f"{cluster} is awake, and serves.")
@@ -65,7 +65,7 @@ def wake(name: str | None, patience: Patience) -> None:
 @CLUSTER_ARGUMENT
 @YES
 @waits
-def restart(name: str | None, yes: bool, patience: Patience) -> None:
+def restart(name: str | None, yes: bool, wait: WaitOptions) -> None:
     """Restart the members, one at a time. The leader comes last."""
     cluster = plugin_session().choose(name)
     require_operator(cluster)
@@ -81,14 +81,14 @@ def restart(name: str | None, yes: bool, patience: Patience) -> None:
         are_new = all(is_pod_ready(pod) and pod["metadata"]["uid"] not in old for pod in pods)
         return are_new and len(pods) == len(now.members)
 
-    if patience.for_cluster(cluster, is_done):
+    if wait.for_cluster(cluster, is_done):
         click.echo(f"Restarted all members of {cluster}.")
 
 
 @click.command("retry-upgrade")
 @CLUSTER_ARGUMENT
 @waits
-def retry_upgrade(name: str | None, patience: Patience) -> None:
+def retry_upgrade(name: str | None, wait: WaitOptions) -> None:
     """Try an upgrade again that the operator has refused or rolled back."""
     cluster, token = plugin_session().choose(name), new_token()
     require_operator(cluster)
@@ -102,7 +102,7 @@ def retry_upgrade(name: str | None, patience: Patience) -> None:
             raise CommandFailedError(f"the upgrade has failed again: {upgrade.get('message')}")
         return not upgrade and now.is_settled
 
-    if done := patience.for_cluster(cluster, is_done):
+    if done := wait.for_cluster(cluster, is_done):
         click.echo(f"{done} runs version {done.status('version')}.")
 
 
@@ -111,7 +111,7 @@ def retry_upgrade(name: str | None, patience: Patience) -> None:
 @click.option("--force", is_flag=True, help="The source is gone: don't wait for its last writes.")
 @YES
 @waits
-def promote(name: str | None, force: bool, yes: bool, patience: Patience) -> None:
+def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None:
     """Make a standby stop following its source, and accept writes. This can't be undone.
 
     Without --force, the standby stops the source's writes and copies the last ones, so the source
@@ -138,7 +138,7 @@ def promote(name: str | None, force: bool, yes: bool, patience: Patience) -> Non
         return bool(now.status("follow", "phase") == Phase.PROMOTED)
 
     hint = "" if force else "\nIf the source is gone, add --force."
-    if done := patience.for_cluster(cluster, is_done, hint):
+    if done := wait.for_cluster(cluster, is_done, hint):
         click.echo(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
         if force:
             click.echo(_age_of(done.status("follow")))

@@ -15,7 +15,7 @@ from kvoperator.plugin.kubectl import CLUSTERS
 from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION, MEMBER_OR_READER_COMPLETION
 from kvoperator.plugin.requests import request
 from kvoperator.plugin.session import plugin_session
-from kvoperator.plugin.waiting import YES, Patience, confirm, require_operator, waits
+from kvoperator.plugin.waiting import YES, WaitOptions, confirm, require_operator, waits
 
 __all__ = ["adopt", "detach", "recover", "replace"]
 
@@ -64,7 +64,7 @@ def _ids(cluster: Cluster) -> set[str]:
 @click.argument("member", shell_complete=MEMBER_OR_READER_COMPLETION)
 @YES
 @waits
-def replace(member: str, yes: bool, patience: Patience) -> None:
+def replace(member: str, yes: bool, wait: WaitOptions) -> None:
     """Remove MEMBER, delete its volume, and add a new member of the same name.
 
     Use this if the member's node is gone for good, or its data is damaged. The new member copies the data
@@ -88,10 +88,10 @@ def replace(member: str, yes: bool, patience: Patience) -> None:
         f"this deletes the volume of {member}. A new member copies the data from the others.",
         yes=yes,
     )
-    (_replace_reader if is_reader else _replace_voter)(cluster, member, patience)
+    (_replace_reader if is_reader else _replace_voter)(cluster, member, wait)
 
 
-def _replace_reader(cluster: Cluster, member: str, patience: Patience) -> None:
+def _replace_reader(cluster: Cluster, member: str, wait: WaitOptions) -> None:
     """A reader's volume and member end with its pod, so the operator needs no request."""
     old_id = cluster.readers[member].get("id")
     cluster.kubectl.run("delete", "pod", member, "--ignore-not-found", "--wait=false")
@@ -102,11 +102,11 @@ def _replace_reader(cluster: Cluster, member: str, patience: Patience) -> None:
         new = now.readers.get(member, {})
         return bool(new.get("ready")) and new.get("id") not in (None, old_id)
 
-    if done := patience.for_cluster(cluster, is_done):
+    if done := wait.for_cluster(cluster, is_done):
         click.echo(f"Replaced {member}. The new reader {done.readers[member]['id']} serves.")
 
 
-def _replace_voter(cluster: Cluster, member: str, patience: Patience) -> None:
+def _replace_voter(cluster: Cluster, member: str, wait: WaitOptions) -> None:
     old_id = cluster.members[member].get("id")
 
     def is_done(now: Cluster) -> bool:
@@ -118,7 +118,7 @@ def _replace_voter(cluster: Cluster, member: str, patience: Patience) -> None:
         cluster,
         names.ANNOTATION_REPLACE_MEMBER,
         member,
-        patience,
+        wait,
         has_begun=lambda now: _is_busy(now, OperationType.REPLACE, member) or old_id not in _ids(now),
         is_done=is_done,
     )
@@ -130,7 +130,7 @@ def _replace_voter(cluster: Cluster, member: str, patience: Patience) -> None:
 @click.argument("member", required=False, shell_complete=MEMBER_COMPLETION)
 @YES
 @waits
-def recover(member: str | None, yes: bool, patience: Patience) -> None:
+def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
     """Continue from MEMBER alone after the quorum is lost for good, and grow again.
 
     You lose the other members, and all writes that only they had. Switch off unreachable nodes first. Without
@@ -174,7 +174,7 @@ def recover(member: str | None, yes: bool, patience: Patience) -> None:
         cluster,
         names.ANNOTATION_RECOVER_FROM,
         chosen,
-        patience,
+        wait,
         has_begun=lambda now: _is_busy(now, OperationType.RECOVER, chosen) or is_alone(now),
         is_done=lambda now: now.is_settled,
     )
@@ -186,7 +186,7 @@ def recover(member: str | None, yes: bool, patience: Patience) -> None:
 @click.argument("member", shell_complete=MEMBER_COMPLETION)
 @YES
 @waits
-def detach(member: str, yes: bool, patience: Patience) -> None:
+def detach(member: str, yes: bool, wait: WaitOptions) -> None:
     """Make a copied cluster independent of its original, with the data on the volume of MEMBER.
 
     The other copied volumes are deleted. Wait until the backup tool has restored the volumes.
@@ -199,7 +199,7 @@ def detach(member: str, yes: bool, patience: Patience) -> None:
         cluster,
         names.ANNOTATION_DETACH_FROM,
         member,
-        patience,
+        wait,
         has_begun=lambda now: now.reason not in (Reason.COPY, Reason.FOREIGN_VOLUME),
         is_done=lambda now: now.is_settled,
     )
@@ -213,7 +213,7 @@ def detach(member: str, yes: bool, patience: Patience) -> None:
 @CLUSTER_ARGUMENT
 @YES
 @waits
-def adopt(name: str | None, yes: bool, patience: Patience) -> None:
+def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
     """Let a new KVCluster continue with the volumes that an earlier one of the same name has left."""
     cluster = plugin_session().choose(name)
     require_operator(cluster)
@@ -234,7 +234,7 @@ def adopt(name: str | None, yes: bool, patience: Patience) -> None:
         cluster,
         names.ANNOTATION_ADOPT_VOLUMES,
         former[1],
-        patience,
+        wait,
         has_begun=lambda now: now.reason != Reason.FOREIGN_VOLUME,
         is_done=lambda now: now.is_settled,
     )

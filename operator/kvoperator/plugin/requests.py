@@ -9,7 +9,7 @@ from kvtools.ctl.session import CommandFailedError
 from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import KubectlError
-from kvoperator.plugin.waiting import Patience
+from kvoperator.plugin.waiting import WaitOptions
 
 __all__ = ["request"]
 
@@ -21,7 +21,7 @@ def request(
     cluster: Cluster,
     annotation: str,
     value: str,
-    patience: Patience,
+    wait: WaitOptions,
     *,
     has_begun: Callable[[Cluster], bool],
     is_done: Callable[[Cluster], bool],
@@ -30,7 +30,7 @@ def request(
 
     ``has_begun`` tells that the operator works on the request, or has done so.
     """
-    earlier = _refusals(cluster) if patience.waits else {}
+    earlier = _refusals(cluster) if wait.is_on else {}
     cluster.annotate(annotation, value)
     alive_s = time.monotonic()
 
@@ -55,9 +55,7 @@ def request(
         return False
 
     withdrawal = f"kubectl annotate kvcluster {cluster.name} {annotation}- -n {cluster.namespace}"
-    return patience.for_cluster(
-        cluster, look, f"\nTo withdraw it, unless the operator has begun: {withdrawal}"
-    )
+    return wait.for_cluster(cluster, look, f"\nTo withdraw it, unless the operator has begun: {withdrawal}")
 
 
 def _refusals(cluster: Cluster) -> dict[str, str]:

@@ -19,7 +19,7 @@ from kvoperator.plugin.logins import login_secret
 from kvoperator.plugin.options import completing_names
 from kvoperator.plugin.places import with_place
 from kvoperator.plugin.session import ClusterSession, plugin_session
-from kvoperator.plugin.waiting import Patience, note, waits
+from kvoperator.plugin.waiting import WaitOptions, note, waits
 
 __all__ = ["restore"]
 
@@ -62,7 +62,7 @@ def restore(
     folder: str | None,
     bump_revision: int | None,
     dry_run: bool,
-    patience: Patience,
+    wait: WaitOptions,
 ) -> None:
     """Create NEW_CLUSTER from a backup, with the settings of the cluster that the backup is of.
 
@@ -116,7 +116,7 @@ def restore(
         return
     made = Cluster(kubectl, kubectl.create(manifest))
     note(f"Created KVCluster {made}.")
-    if patience.for_cluster(made, _is_restored):
+    if wait.for_cluster(made, _is_restored):
         click.echo(
             f"Restored {made}. Its clients need KVUsers of their own."
             if spec.get("auth")

@@ -16,7 +16,7 @@ from kvoperator.plugin.advice import for_plugin, with_context
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import KubectlError
 
-__all__ = ["YES", "Patience", "confirm", "note", "require_operator", "waits"]
+__all__ = ["YES", "WaitOptions", "confirm", "note", "require_operator", "waits"]
 
 _FIRST_PAUSE_S: Final = 0.25
 _LONGEST_PAUSE_S: Final = 2.0
@@ -63,8 +63,8 @@ def require_operator(cluster: Cluster, *, may_sleep: bool = False) -> None:
 
 
 @dataclass(frozen=True)
-class Patience:
-    waits: bool
+class WaitOptions:
+    is_on: bool
     timeout_s: float
 
     def until(self, look: Callable[[], tuple[bool, str]], *, afterwards: str) -> bool:
@@ -72,7 +72,7 @@ class Patience:
 
         ``afterwards`` is for a user who stops waiting.
         """
-        if not self.waits:
+        if not self.is_on:
             click.echo(f"Requested. {with_context(afterwards)}")
             return False
         deadline_s, pause_s, shown = monotonic() + self.timeout_s, _FIRST_PAUSE_S, ""
@@ -125,12 +125,12 @@ def _state(cluster: Cluster) -> str:
 
 
 def waits(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command the argument ``patience``."""
+    """Give a command the argument ``wait``."""
 
     @click.option("--wait/--no-wait", default=True, help="Wait for the result.  [default: wait]")
     @click.option("--timeout", type=DURATION, default="30m", show_default=True, help="How long to wait.")
     @wraps(command)
     def waiting(wait: bool, timeout: float, **rest: Any) -> None:
-        command(patience=Patience(wait, timeout), **rest)
+        command(wait=WaitOptions(wait, timeout), **rest)
 
     return waiting
