@@ -1,15 +1,14 @@
 """Convert objects of the API server into what the planner reads."""
 
-import json
 import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from kvoperator.clients.pod_state import PodState
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
 from kvoperator.model.observed import (
     ClusterId,
-    ContainerExit,
     MemberId,
     ObservedClaim,
     ObservedPod,
@@ -20,16 +19,7 @@ from kvoperator.model.readers import everyone_labels
 from kvoperator.model.serving import LABEL_SERVING
 from kvoperator.model.status import from_timestamp, parse_id
 
-__all__ = [
-    "claim_from",
-    "container_exit",
-    "error_in",
-    "has_silent_node",
-    "is_controlled_by",
-    "mounts_claim",
-    "pod_from",
-    "workload_from",
-]
+__all__ = ["claim_from", "is_controlled_by", "mounts_claim", "pod_from", "workload_from"]
 
 # If a pod still exists this long after its grace period, its kubelet is gone.
 _OVERDUE_S: Final = 30.0
@@ -54,22 +44,10 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
     if ordinal is None:
         return None
     labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
-    container: Mapping[str, Any] = next(
-        (one for one in status.get("containerStatuses") or () if one.get("name") == names.CONTAINER), {}
-    )
-    state = container.get("state") or {}
-    conditions = {one.get("type"): one for one in status.get("conditions") or ()}
-    ready, scheduled = conditions.get("Ready") or {}, conditions.get("PodScheduled") or {}
-    is_terminating = "deletionTimestamp" in metadata
-    is_unscheduled = scheduled.get("status") == "False"
-    waiting = state.get("waiting") or {}
-    reason = "Unschedulable" if is_unscheduled else waiting.get("reason")
-    if all("waiting" in (one.get("state") or {}) for one in status.get("initContainerStatuses") or ()):
-        # The pod may wait for a volume, like one without init containers.
-        reason = "ContainerCreating" if reason == "PodInitializing" else reason
+    state = PodState(pod, names.CONTAINER)
+    cause, message = state.explain()
     created_s = from_timestamp(metadata.get("creationTimestamp"))
-    is_ready = ready.get("status") == "True"
-    is_overdue = is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
+    is_overdue = state.is_terminating and now_s - from_timestamp(metadata["deletionTimestamp"]) > _OVERDUE_S
     owners = {one.get("kind") for one in metadata.get("ownerReferences") or ()}
     return ObservedPod(
         name=metadata["name"],
@@ -77,13 +55,13 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         ordinal=ordinal,
         phase=status.get("phase") or "Pending",
         image=_member_image(pod["spec"]),
-        is_ready=is_ready,
-        is_terminating=is_terminating,
-        is_running="running" in state,
+        is_ready=state.is_ready,
+        is_terminating=state.is_terminating,
+        is_running=state.main.is_running,
         is_held="KVCluster" in owners,
         is_orphan="StatefulSet" not in owners,
-        waiting_reason=reason,
-        last_exit=container_exit(container),
+        waiting_reason=state.waiting_reason,
+        last_exit=state.main.last_exit,
         transport=transport_in(pod),
         quota=annotations.get(names.ANNOTATION_QUOTA),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
@@ -99,100 +77,24 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         has_added_init_containers=any(
             one["name"] not in _OWN_INIT_CONTAINERS for one in pod["spec"].get("initContainers") or ()
         ),
-        failed_restore=_failed_restore(pod),
+        failed_restore=_failed_restore(pod, state),
         serving=labels.get(LABEL_SERVING),
         role=labels.get(names.LABEL_ROLE),
         is_selected=(names.selector_labels(cluster) | everyone_labels(cluster)).items() <= labels.items(),
         initial_state=annotations.get(names.ANNOTATION_INITIAL_STATE),
         created_s=created_s,
-        started_s=from_timestamp((state.get("running") or {}).get("startedAt")),
-        unready_since_s=None if is_ready else from_timestamp(ready.get("lastTransitionTime")) or created_s,
-        is_node_lost=has_silent_node(pod) or is_overdue,
-        message=_pod_message(status, scheduled, container, is_unscheduled=is_unscheduled),
+        started_s=state.main.started_s,
+        unready_since_s=None if state.is_ready else state.ready_changed_s or created_s,
+        is_node_lost=state.has_silent_node or is_overdue,
+        cause=cause,
+        message=message,
     )
 
 
-def has_silent_node(pod: Mapping[str, Any]) -> bool:
-    """When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason."""
-    conditions = {one.get("type"): one for one in (pod.get("status") or {}).get("conditions") or ()}
-    ready = conditions.get("Ready") or {}
-    return ready.get("status") == "Unknown" or (
-        ready.get("status") == "False"
-        and (conditions.get("ContainersReady") or {}).get("status") == "True"
-        and ready.get("reason") in (None, "NodeNotReady")
-    )
-
-
-def container_exit(container: Mapping[str, Any]) -> ContainerExit | None:
-    """How the container last ended, even if it is running again."""
-    for place in ("state", "lastState"):
-        ended = (container.get(place) or {}).get("terminated")
-        if ended is not None:
-            # Without a message, the reason may be OOMKilled. Most reasons say nothing.
-            reason = "" if ended.get("reason") in ("Completed", "Error") else ended.get("reason")
-            return ContainerExit(
-                code=int(ended.get("exitCode", 0)),
-                finished_s=from_timestamp(ended.get("finishedAt")),
-                message=str(ended.get("message") or reason or "").strip()[:1024],
-            )
-    return None
-
-
-def error_in(message: str) -> str:
-    """The error in an agent's termination message. Any other message is returned as it is."""
-    try:
-        return str(json.loads(message)["error"])
-    except (ValueError, TypeError, KeyError):
-        return message
-
-
-def _failed_restore(pod: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    statuses = (pod.get("status") or {}).get("initContainerStatuses") or ()
-    exits = [container_exit(one) for one in statuses if one.get("name") == "restore"]
-    if not any(one is not None and one.code != 0 for one in exits):
+def _failed_restore(pod: Mapping[str, Any], state: PodState) -> Mapping[str, Any] | None:
+    if not any(one.name == "restore" and one.failure for one in state.init):
         return None
     return next((one for one in pod["spec"].get("initContainers") or () if one["name"] == "restore"), None)
-
-
-def _pod_message(
-    status: Mapping[str, Any],
-    scheduled: Mapping[str, Any],
-    container: Mapping[str, Any],
-    *,
-    is_unscheduled: bool,
-) -> str:
-    """One line that says why the pod doesn't serve.
-
-    It contains no counters or times, because they would change the status in every pass.
-    """
-    if status.get("reason"):
-        return f"{status['reason']}: {status.get('message') or ''}".strip(": ")[:256]
-    if is_unscheduled:
-        return f"not scheduled: {scheduled.get('message') or ''}"[:256]
-    for init in status.get("initContainerStatuses") or ():
-        ended = container_exit(init)
-        waiting = (init.get("state") or {}).get("waiting") or {}
-        if ended is not None and ended.code != 0:
-            # The error of a restore ends with the nearest point that can be restored.
-            return f"init container {init.get('name')} failed: {error_in(ended.message) or ended.code}"[:900]
-        if waiting.get("reason") not in (None, "PodInitializing"):
-            return f"init container {init.get('name')}: {_why_waiting(init)}"[:256]
-    state = container.get("state") or {}
-    ended = container_exit(container)
-    if "running" not in state and ended is not None and ended.code != 0:
-        return f"exited with {ended.code}: {ended.message}".strip(": ")[:256]
-    waiting = state.get("waiting") or {}
-    if waiting.get("reason") not in (None, "PodInitializing", "ContainerCreating"):
-        return _why_waiting(container)[:256]
-    for init in status.get("initContainerStatuses") or ():
-        if "running" in (init.get("state") or {}) and "running" not in state:
-            return f"init container {init.get('name')} is running"
-    return ""
-
-
-def _why_waiting(container: Mapping[str, Any]) -> str:
-    reason = str(container["state"]["waiting"]["reason"])
-    return f"{reason}: {container['image']}" if "Image" in reason and container.get("image") else reason
 
 
 def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kvoperator.clients.kube import EVENTS, KubeReader
 from kvoperator.errors import KubeError
+from kvoperator.model.causes import pod_cause_in
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import from_timestamp
@@ -49,10 +50,7 @@ class WarningReader:
         return replace(
             observed,
             workload=replace(workload, warning=known.get(workload.uid, "")),
-            pods=tuple(
-                replace(pod, message=known.get(pod.uid, "")[:256]) if _waits_silently(pod) else pod
-                for pod in observed.pods
-            ),
+            pods=tuple(_with_warning(pod, known.get(pod.uid, "")[:256]) for pod in observed.pods),
             claims=tuple(
                 replace(claim, warning=known.get(claim.uid, claim.warning)) for claim in observed.claims
             ),
@@ -62,6 +60,10 @@ class WarningReader:
 def _is_unfinished(claim: ObservedClaim, spec: ClusterSpec) -> bool:
     """Whether the volume is missing, or still has to grow."""
     return claim.phase == "Pending" or 0 < claim.capacity_bytes < spec.storage_bytes
+
+
+def _with_warning(pod: ObservedPod, warning: str) -> ObservedPod:
+    return replace(pod, cause=pod_cause_in(warning), message=warning) if _waits_silently(pod) else pod
 
 
 def _waits_silently(pod: ObservedPod) -> bool:

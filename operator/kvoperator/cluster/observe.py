@@ -196,11 +196,11 @@ async def _snapshot_source(kube: KubeReader, spec: ClusterSpec, observed: Observ
     wanted = spec.restore.snapshot_name
     snapshot = await kube.get(SNAPSHOTS, observed.namespace, wanted)
     if snapshot is None:
-        return SnapshotSource(is_ready=False, reason=f"KVSnapshot {wanted} does not exist")
+        return SnapshotSource(is_ready=False, is_missing=True, reason=f"KVSnapshot {wanted} does not exist")
     status: Mapping[str, Any] = snapshot.get("status") or {}
     phase, artifact = status.get("phase", "Pending"), status.get("artifact") or {}
     if phase == "Failed":
-        return SnapshotSource(is_ready=False, reason=f"KVSnapshot {wanted} has failed")
+        return SnapshotSource(is_ready=False, is_missing=True, reason=f"KVSnapshot {wanted} has failed")
     if phase != "Succeeded" or not artifact.get("uri"):
         return SnapshotSource(is_ready=False, reason=f"waiting for KVSnapshot {wanted}: {phase}")
     return SnapshotSource(

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Any, NewType
 
+from kvoperator.model.causes import Cause
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.status import Images, PreviousStatus
@@ -72,11 +73,14 @@ class ChildKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerExit:
-    """How the member's container last ended."""
+    """How a container last ended."""
 
     code: int
     finished_s: float
     message: str = ""
+    last_line: str = ""
+    """Of the whole termination message, which may be the end of the log."""
+    is_out_of_memory: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +130,15 @@ class ObservedPod:
     unready_since_s: float | None = None
     is_node_lost: bool = False
     """The kubelet has stopped reporting, or the pod still exists long after its deletion's grace period."""
+    cause: Cause | None = None
     message: str = ""
+    """Why the pod doesn't serve, for people. Plans decide by ``cause``."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the member doesn't run because it or an init container has ended with an error."""
+        has_exited = self.last_exit is not None and self.last_exit.code != 0
+        return self.cause is Cause.INIT_FAILED or (has_exited and not self.is_running)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -245,6 +257,8 @@ class SnapshotSource:
     """The KVSnapshot from which a new cluster is restored."""
 
     is_ready: bool
+    is_missing: bool = False
+    """It doesn't exist or has failed, so waiting won't help."""
     reason: str = ""
     uri: str = ""
     sha256: str = ""

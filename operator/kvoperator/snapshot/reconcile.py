@@ -12,7 +12,8 @@ from kvoperator.base.metrics import Metrics
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event, EventRecorder
 from kvoperator.clients.kube import CLUSTERS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS, KubeApi, Manifest
-from kvoperator.clients.objects import container_exit, is_controlled_by
+from kvoperator.clients.objects import is_controlled_by
+from kvoperator.clients.pod_state import PodState
 from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.errors import (
     KubeConflictError,
@@ -251,25 +252,18 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
     agent_message, pod_message, is_running = "", "", False
     held_pod, held_code = None, None
     for pod in own:
-        pod_status: Mapping[str, Any] = pod.get("status") or {}
-        containers = {one.get("name"): one for one in pod_status.get("containerStatuses") or ()}
-        container: Mapping[str, Any] = containers.pop("snapshot", {})
-        state: Mapping[str, Any] = container.get("state") or {}
-        ended = container_exit(container)
+        state = PodState(pod, "snapshot")
+        ended = state.main.last_exit
         if ended is not None and ended.message:
             agent_message = ended.message
-        has_sidecar = any("terminated" not in (one.get("state") or {}) for one in containers.values())
-        if ended is not None and has_sidecar and "deletionTimestamp" not in pod["metadata"]:
+        has_sidecar = not all(one.has_ended for one in state.sidecars)
+        if ended is not None and has_sidecar and not state.is_terminating:
             held_pod, held_code = (pod["metadata"]["name"], pod["metadata"]["uid"]), ended.code
-        waiting = state.get("waiting") or {}
-        is_running = is_running or "running" in state
-        if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
-            pod_message = f"{waiting['reason']}: {waiting.get('message') or ''}".strip(": ")
-        scheduled: Mapping[str, Any] = next(
-            (one for one in pod_status.get("conditions") or () if one.get("type") == "PodScheduled"), {}
-        )
-        if scheduled.get("status") == "False":
-            pod_message = f"not scheduled: {scheduled.get('message') or ''}"
+        is_running = is_running or state.main.is_running
+        if state.is_unscheduled:
+            pod_message = f"not scheduled: {state.why_unscheduled}"
+        elif state.main.is_stuck:
+            pod_message = state.main.waiting_text
     is_last_try = status.get("failed", 0) >= job.get("spec", {}).get("backoffLimit", 0)
     return ObservedJob(
         uid=job["metadata"]["uid"],

@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import pytest
 from kvoperator.clients.kube import PODS, STATEFUL_SETS
+from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.model import names
+from kvoperator.model.causes import Cause
 from kvoperator.model.conditions import Condition
 from kvtest.operator.mistakes import annotate, lose_node, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
@@ -84,13 +86,29 @@ async def test_a_quota() -> None:
     assert shown(world) == ("False", "QuotaExceeded")
 
 
-async def test_a_policy_that_refuses_pods() -> None:
+@pytest.mark.parametrize("name", ["quota", "storageclass"])
+async def test_a_policy_that_refuses_pods(name: str) -> None:
+    refusal = f"create Pod {name}-0 in StatefulSet {name} failed error: violates PodSecurity"
     world = World(5)
     world.run_stateful_set = lambda: None
     await turns(world, 8)
-    world._warn(world.kube.find(STATEFUL_SETS, NAMESPACE, NAME), "FailedCreate", "violates PodSecurity")
+    world._warn(world.kube.find(STATEFUL_SETS, NAMESPACE, NAME), "FailedCreate", refusal)
     await turns(world, 6, seconds=5)
     assert shown(world) == ("False", "Refused")
+    assert world.condition("StorageReady")["message"] == refusal, "no advice fits"
+
+
+@pytest.mark.parametrize(
+    ("status", "cause"),
+    [
+        (crashed(exitCode=2, message="unknown flag --ImagePull"), Cause.CRASH_LOOP),
+        (crashed(exitCode=2, message="no file /OOMKilled"), Cause.CRASH_LOOP),
+        (crashed(exitCode=137, reason="OOMKilled", message="the end of the log"), Cause.OUT_OF_MEMORY),
+        ({"initContainerStatuses": [{"name": "mount-keys", "state": {"running": {}}}]}, None),
+    ],
+)
+def test_names_and_logs_do_not_change_the_cause(status: dict[str, object], cause: Cause | None) -> None:
+    assert PodState({"status": status}, names.CONTAINER).explain()[0] is cause
 
 
 async def test_a_snapshot_that_does_not_exist() -> None:

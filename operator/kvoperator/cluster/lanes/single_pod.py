@@ -3,13 +3,13 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from kvoperator.cluster.plan.changes import Change
 from kvoperator.manifests.metadata import Manifest, drift
 from kvoperator.model import names
 
-__all__ = ["Apply", "Delete", "change", "container_in", "correction", "deletion", "is_own", "replacement"]
+__all__ = ["Apply", "Delete", "change", "correction", "deletion", "is_own", "replacement"]
 
 _REST_S: Final = 2.0
 """Seconds between two corrections of an object. Another program may change it back each time."""
@@ -38,12 +38,6 @@ def is_own(obj: Manifest, cluster_uid: str, wanted: Mapping[str, str]) -> bool:
     is_managed = any(one.get("uid") == cluster_uid for one in obj["metadata"].get("ownerReferences") or ())
     labels = obj["metadata"].get("labels") or {}
     return is_managed or wanted.items() <= labels.items() or selector == {"matchLabels": wanted}
-
-
-def container_in(pod: Mapping[str, Any] | None, name: str) -> Manifest:
-    """The status of one container. An injected sidecar may come before it."""
-    statuses = ((pod or {}).get("status") or {}).get("containerStatuses") or ()
-    return next((one for one in statuses if one.get("name") == name), {})
 
 
 def correction(wanted: Manifest, live: Manifest | None) -> Iterator[Change[Apply]]:

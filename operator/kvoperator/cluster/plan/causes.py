@@ -3,42 +3,23 @@
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from enum import StrEnum
 from typing import Final, NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.model.backup import BACKUP_CONDITION
+from kvoperator.model.causes import Cause, is_about_missing_class, is_about_quota
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.consent import ConsentCondition
 from kvoperator.model.follow import FollowReason
 from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.messages import shortened
-from kvoperator.model.observed import ExitCode, ObservedPod
+from kvoperator.model.observed import ObservedPod
 from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.status import from_timestamp
 from kvoperator.model.units import UnitsCondition
 from kvoperator.model.users import UsersCondition
 
-__all__ = ["Cause", "with_cause"]
-
-
-class Cause(StrEnum):
-    """Why a member doesn't run, or doesn't answer."""
-
-    CONTAINER_FAILED = "ContainerFailed"
-    CRASH_LOOP = "CrashLoop"
-    IMAGE_PULL_FAILED = "ImagePullFailed"
-    INIT_FAILED = "InitFailed"
-    MOUNT_FAILED = "MountFailed"
-    NODE_LOST = "NodeLost"
-    OUT_OF_MEMORY = "OutOfMemory"
-    QUOTA_EXCEEDED = "QuotaExceeded"
-    RESTORE_FAILED = "RestoreFailed"
-    SECRET_MISSING = "SecretMissing"
-    SNAPSHOT_MISSING = "SnapshotMissing"
-    STORAGE_CLASS_MISSING = "StorageClassMissing"
-    UNSCHEDULABLE = "Unschedulable"
-    VOLUME_PENDING = "VolumePending"
+__all__ = ["with_cause"]
 
 
 _WARNINGS: Final = frozenset(
@@ -65,6 +46,7 @@ _VAGUE: Final = frozenset(
 """These say what doesn't happen, but not why."""
 _PATIENCE_S: Final = 10.0
 """A new pod normally waits some seconds for its volume and its Secrets, and may need two tries to join."""
+_NEVER_NORMAL: Final = (Cause.IMAGE_PULL_FAILED, Cause.INIT_FAILED, Cause.CONTAINER_FAILED)
 _NO_SECRET: Final = re.compile(r'secrets? "[^"]+" not found|^Secret .* (does not exist|has no )')
 
 
@@ -125,17 +107,17 @@ def _false_for_s(context: Context, kind: str) -> float:
 def _of_members(context: Context) -> Iterator[_Found]:
     observed, workload = context.observed, context.observed.workload
     source = observed.snapshot_source
-    if source is not None and source.reason.endswith(("does not exist", "has failed")):
+    if source is not None and source.is_missing:
         yield _Found(Cause.SNAPSHOT_MISSING, source.reason)
     for claim in context.own_claims:
         if claim.phase == "Pending" and claim.warning:
-            is_class = re.search("storageclass.* not found", claim.warning)
+            is_class = is_about_missing_class(claim.warning)
             yield _Found(
                 Cause.STORAGE_CLASS_MISSING if is_class else Reason.PROVISIONING_FAILED, claim.warning
             )
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
         yield _Found(
-            Cause.QUOTA_EXCEEDED if "quota" in workload.warning else Reason.REFUSED, workload.warning
+            Cause.QUOTA_EXCEEDED if is_about_quota(workload.warning) else Reason.REFUSED, workload.warning
         )
     for pod in observed.pods:
         if pod.is_node_lost:
@@ -159,20 +141,6 @@ def _of_members(context: Context) -> Iterator[_Found]:
 
 def _of_pod(pod: ObservedPod, now_s: float) -> Cause | None:
     """Why a pod doesn't run; None while that is normal."""
-    message, waiting, ended = pod.message, pod.waiting_reason or "", pod.last_exit
-    if re.search("ErrImage|ImagePull|InvalidImageName", f"{waiting} {message}"):
-        return Cause.IMAGE_PULL_FAILED
-    if re.match(r"init container \S+ failed", message):
-        return Cause.INIT_FAILED if pod.failed_restore is None else Cause.RESTORE_FAILED
-    if re.search("(Create|Run)Container(Config)?Error", f"{waiting} {message}"):
-        return Cause.CONTAINER_FAILED
-    if now_s - pod.created_s < _PATIENCE_S:
-        return None
-    # With one of its own exit codes, a member asks to be replaced.
-    if ended is not None and ended.code not in (0, *ExitCode):
-        return Cause.OUT_OF_MEMORY if "OOMKilled" in ended.message else Cause.CRASH_LOOP
-    if waiting == "Unschedulable":
-        return Cause.VOLUME_PENDING if "unbound immediate" in message else Cause.UNSCHEDULABLE
-    if _NO_SECRET.search(message):
-        return Cause.SECRET_MISSING
-    return Cause.MOUNT_FAILED if re.search("[Mm]ount|[Aa]ttach", message) else None
+    if pod.cause is Cause.INIT_FAILED and pod.failed_restore is not None:
+        return Cause.RESTORE_FAILED
+    return pod.cause if pod.cause in _NEVER_NORMAL or now_s - pod.created_s >= _PATIENCE_S else None

@@ -220,7 +220,7 @@ def _wait_for_member(context: Context, ordinal: int) -> Decision:
         return wait(message, reason=Reason.COPY)
     problem = (observed.obstacle(ordinal) or observed.member_problem or "starting").rstrip(".")
     message = f"waiting for {name} to start as the only member: {problem}"
-    if " failed: " in problem or problem.startswith("exited"):
+    if (pod is not None and pod.has_failed) or " failed: " in problem:  # as in a kubelet's "mount failed: "
         advice = f"To use another member's data: {context.command_to_annotate(_REQUEST, None)}"
         if "No space left" in problem:
             claim = names.claim_name(observed.name, ordinal)

@@ -21,6 +21,7 @@ from kvoperator.cluster.plan.view import Health
 from kvoperator.manifests.images import version_of
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
+from kvoperator.model.causes import is_about_missing_class, is_about_quota
 from kvoperator.model.conditions import (
     MAX_MESSAGE_LENGTH,
     Condition,
@@ -448,9 +449,9 @@ def _with_advice(observed: Observed, problem: str) -> str:
             f"{problem}. Set these in spec.resources: kubectl edit kvcluster {observed.name} "
             f"-n {observed.namespace}"
         )
-    if "quota" in problem:
+    if is_about_quota(problem):
         return f"{problem}. To see or raise the quota: kubectl edit resourcequota -n {observed.namespace}"
-    if "storageclass" in problem:
+    if is_about_missing_class(problem):
         if observed.status.cluster_id is not None:
             return f"{problem}. Create this class again: new volumes need it"
         return (

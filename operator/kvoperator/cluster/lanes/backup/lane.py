@@ -9,8 +9,9 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, STATEFUL_SETS
+from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.backup.plan import Action, Apply, Delete, Found, archiver_of, changes, is_own
-from kvoperator.cluster.lanes.backup.report import BackupCondition, container_of, report
+from kvoperator.cluster.lanes.backup.report import BackupCondition, report
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
@@ -18,7 +19,7 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeRefusedError, OperatorError
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.manifests.metadata import short_hash
-from kvoperator.model.backup import ANNOTATION_BACKUP_NOW, archiver_name
+from kvoperator.model.backup import ANNOTATION_BACKUP_NOW, ARCHIVER_CONTAINER, archiver_name
 from kvoperator.model.conditions import ConditionStatus, condition
 from kvoperator.model.conditions import Reason as ClusterReason
 
@@ -76,8 +77,9 @@ async def _observe(context: Context, tools: Tools) -> Found:
         pod = await cache.get(PODS, namespace, f"{name}-0")
     found = replace(found, pod=pod)
     address = ((pod or {}).get("status") or {}).get("podIP")
-    if pod is not None and address and "running" in (container_of(pod).get("state") or {}):
-        if "deletionTimestamp" in pod["metadata"]:
+    state = PodState(pod, ARCHIVER_CONTAINER)
+    if address and state.main.is_running:
+        if state.is_terminating:
             return found
         try:
             return replace(found, report=await tools.ask_archiver(address))

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
-from kvoperator.clients.objects import container_exit, error_in
+from kvoperator.clients.pod_state import PodState, error_in
 from kvoperator.cluster.lanes.backup.plan import (
     Found,
     archiver_of,
@@ -14,7 +14,6 @@ from kvoperator.cluster.lanes.backup.plan import (
     shown_location,
     status_before,
 )
-from kvoperator.cluster.lanes.single_pod import container_in
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.backup import (
@@ -29,7 +28,7 @@ from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, Condition
 from kvoperator.model.messages import shortened
 from kvoperator.model.status import from_timestamp, to_timestamp
 
-__all__ = ["BackupCondition", "Shown", "container_of", "report"]
+__all__ = ["BackupCondition", "Shown", "report"]
 
 _MAX_LAG_S: Final = 60.0
 _MAX_SNAPSHOT_S: Final = 3600.0
@@ -156,11 +155,6 @@ def _time(time_ms: int) -> str:
     return to_timestamp(time_ms // 1000)
 
 
-def container_of(pod: Mapping[str, Any] | None) -> Mapping[str, Any]:
-    """The status of the archiver's container. The pod may have sidecars."""
-    return container_in(pod, ARCHIVER_CONTAINER)
-
-
 def _judge(
     context: Context, backup: BackupSpec, found: Found, status: Mapping[str, Any], old: Condition | None
 ) -> _Verdict:
@@ -179,8 +173,8 @@ def _judge(
         return _without_report(context, found, old)
     if backup.is_continuous and new.lag_ms > 1000 * _MAX_LAG_S:
         return _Reason.LAGGING, f"the archive is more than {_MAX_LAG_S:.0f} s behind the cluster"
-    started = (container_of(found.pod).get("state") or {}).get("running") or {}
-    if context.now_s - max(new.due_ms / 1000, from_timestamp(started.get("startedAt"))) > _MAX_SNAPSHOT_S:
+    started_s = PodState(found.pod, ARCHIVER_CONTAINER).main.started_s
+    if context.now_s - max(new.due_ms / 1000, started_s) > _MAX_SNAPSHOT_S:
         return _Reason.OVERDUE, "a snapshot has been due for more than an hour"
     if failed_proof:
         return failed_proof
@@ -194,17 +188,11 @@ def _fault(context: Context, found: Found) -> str:
     name = archiver_name(context.observed.name)
     if found.workload is not None and not is_own(context, found.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
-    container = container_of(found.pod)
-    state, ended = container.get("state") or {}, container_exit(container)
-    waiting = state.get("waiting") or {}
-    if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing", "CrashLoopBackOff"):
-        return f"{name}-0: {waiting['reason']}: {waiting.get('message') or ''}".strip(": ")
-    is_stopping = found.pod is not None and "deletionTimestamp" in found.pod["metadata"]
-    if ended is None or ended.code == 0 or is_stopping:
-        return ""
-    is_looping = container.get("restartCount", 0) > 1 and context.now_s - ended.finished_s < _CRASH_MEMORY_S
-    if is_looping or "running" not in state:
-        advice = ". Raise spec.backup.resources" if "OOMKilled" in ended.message else ""
+    pod = PodState(found.pod, ARCHIVER_CONTAINER)
+    if pod.main.cannot_start:
+        return f"{name}-0: {pod.main.waiting_text}"
+    if ended := pod.crash(context.now_s - _CRASH_MEMORY_S):
+        advice = ". Raise spec.backup.resources" if ended.is_out_of_memory else ""
         return f"{name}-0 exited with {ended.code}: {error_in(ended.message)}".strip(": ") + advice
     return ""
 
@@ -222,18 +210,16 @@ def _without_report(context: Context, found: Found, old: Condition | None) -> _V
         if old is not None and old.status == ConditionStatus.FALSE and old.reason in set(_Reason):
             return _Reason(old.reason), old.message
         return _Reason.PENDING, f"waiting for pod {name}"
-    pod: Mapping[str, Any] = found.pod or {"metadata": {}}
-    if "deletionTimestamp" in pod["metadata"]:
+    pod = PodState(found.pod, ARCHIVER_CONTAINER)
+    if pod.is_terminating:
         command = f"kubectl delete pod {name} -n {namespace} --force"
         return _Reason.POD_FAILED, f"{name} doesn't stop. If its node is switched off: {command}"
     if found.report is not None:
         return _Reason.FAILING, "neither the members nor the store have answered the archiver yet"
-    if "running" in (container_of(pod).get("state") or {}):
+    if pod.main.is_running:
         advice = f"Check its node, and that the operator may connect to its port {ARCHIVER_PORT}"
         return _Reason.UNREACHABLE, f"{name} doesn't answer: {found.problem}. {advice}"
-    conditions = (pod.get("status") or {}).get("conditions") or ()
-    unscheduled = (one.get("message") for one in conditions if one.get("reason") == "Unschedulable")
-    why = next(unscheduled, None) or found.problem or f"see kubectl describe pod {name} -n {namespace}"
+    why = pod.why_unscheduled or found.problem or f"see kubectl describe pod {name} -n {namespace}"
     return _Reason.POD_FAILED, f"{name} doesn't start: {why}"
 
 

@@ -10,10 +10,10 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.following import FollowingApi
 from kvoperator.clients.kube import PODS, SECRETS, STATEFUL_SETS
-from kvoperator.clients.objects import has_silent_node
+from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow import plan
 from kvoperator.cluster.lanes.follow.report import FollowCondition, show
-from kvoperator.cluster.lanes.single_pod import Apply, Delete, container_in
+from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
@@ -98,8 +98,9 @@ async def _with_pod(found: plan.Found, context: Context, tools: Tools) -> plan.F
     if workload is None or not plan.is_own(context, workload) or not workload["spec"]["replicas"]:
         return replace(found, workload=workload)
     pod = await cache.get(PODS, namespace, f"{name}-0")
-    found = replace(found, workload=workload, pod=pod, is_node_lost=pod is not None and has_silent_node(pod))
-    if "running" not in (container_in(pod, FOLLOWER_CONTAINER).get("state") or {}):
+    state = PodState(pod, FOLLOWER_CONTAINER)
+    found = replace(found, workload=workload, pod=pod, is_node_lost=state.has_silent_node)
+    if not state.main.is_running:
         return replace(found, warning=await latest_warning(pod or workload, context, tools))
     return found
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow.plan import (
     MAX_LAG_S,
     Found,
@@ -13,7 +14,6 @@ from kvoperator.cluster.lanes.follow.plan import (
     is_too_early,
     status_before,
 )
-from kvoperator.cluster.lanes.single_pod import container_in
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, condition
 from kvoperator.model.follow import (
@@ -268,18 +268,17 @@ def _trouble(context: Context, found: Found, report: FollowReport) -> _Verdict |
         return None
     if fault := _fault(context, found):
         return failed._replace(message=fault)
-    running = (container_in(found.pod, FOLLOWER_CONTAINER).get("state") or {}).get("running")
+    pod = PodState(found.pod, FOLLOWER_CONTAINER)
+    is_running = pod.main.is_running
     times = [one["metadata"].get("creationTimestamp") for one in (found.workload, found.pod) if one]
-    age_s = context.now_s - max(map(from_timestamp, [*times, (running or {}).get("startedAt")]))
-    is_replaced = found.pod is None or "deletionTimestamp" in found.pod["metadata"]
-    is_starting = age_s < (_CONNECT_S if running else START_S) or (is_replaced and not found.warning)
+    age_s = context.now_s - max([pod.main.started_s, *map(from_timestamp, times)])
+    is_replaced = found.pod is None or pod.is_terminating
+    is_starting = age_s < (_CONNECT_S if is_running else START_S) or (is_replaced and not found.warning)
     if is_starting or found.workload is None:
         phase = Phase.STOPPED if report.stage is Stage.FOLLOWING else Phase.FILLING
         return _Verdict(phase, Reason.PENDING, f"waiting for pod {name}")
-    if not running:
-        conditions = ((found.pod or {}).get("status") or {}).get("conditions") or ()
-        unscheduled = (one.get("message") for one in conditions if one.get("reason") == "Unschedulable")
-        why = next(unscheduled, None) or found.warning or f"see kubectl describe pod {name} -n {namespace}"
+    if not is_running:
+        why = pod.why_unscheduled or found.warning or f"see kubectl describe pod {name} -n {namespace}"
         return failed._replace(message=f"{name} doesn't start: {why}")
     silent = f"{name} doesn't reach the members; see kubectl logs {name} -n {namespace}"
     return _Verdict(Phase.STOPPED, Reason.INTERRUPTED, report.problem or silent)
@@ -290,19 +289,11 @@ def _fault(context: Context, found: Found) -> str:
     name = follower_name(context.observed.name)
     if found.workload is not None and not is_own(context, found.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
-    container = container_in(found.pod, FOLLOWER_CONTAINER)
-    state = container.get("state") or {}
-    waiting = state.get("waiting") or {}
-    if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing", "CrashLoopBackOff"):
-        return f"{name}-0: {waiting['reason']}: {waiting.get('message') or ''}".strip(": ")
-    ended = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
-    if not ended.get("exitCode") or found.pod is None or "deletionTimestamp" in found.pod["metadata"]:
+    pod = PodState(found.pod, FOLLOWER_CONTAINER)
+    if pod.main.cannot_start:
+        return f"{name}-0: {pod.main.waiting_text}"
+    if (ended := pod.crash(context.now_s - _CRASH_MEMORY_S)) is None:
         return ""
-    is_recent = context.now_s - from_timestamp(ended.get("finishedAt")) < _CRASH_MEMORY_S
-    if "running" in state and not (is_recent and container.get("restartCount", 0) > 1):
-        return ""
-    if ended.get("reason") == "OOMKilled":
+    if ended.is_out_of_memory:
         return f"{name}-0 ran out of memory. Raise spec.follow.resources"
-    # The message is the end of the log.
-    last = (ended.get("message") or "").strip().rpartition("\n")[2].removeprefix("Error: ")
-    return f"{name}-0 exited with {ended['exitCode']}: {last}".strip(": ")
+    return f"{name}-0 exited with {ended.code}: {ended.last_line.removeprefix('Error: ')}".strip(": ")

@@ -1,0 +1,149 @@
+"""Reads the status of a pod: that of a member, an archiver, a follower or a snapshot's Job."""
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from kvoperator.model.causes import Cause, pod_cause_in
+from kvoperator.model.observed import ContainerExit, ExitCode
+from kvoperator.model.status import from_timestamp
+
+__all__ = ["ContainerState", "PodState", "error_in"]
+
+_STARTING: Final = (None, "ContainerCreating", "PodInitializing")
+
+
+class ContainerState:
+    def __init__(self, status: Mapping[str, Any]) -> None:
+        state = status.get("state") or {}
+        waiting = state.get("waiting") or {}
+        self.name: str = status.get("name", "")
+        self.is_waiting = "waiting" in state
+        self.is_running = "running" in state
+        self.has_ended = "terminated" in state
+        self.started_s = from_timestamp((state.get("running") or {}).get("startedAt"))
+        self.restarts: int = status.get("restartCount", 0)
+        self.last_exit = _last_exit(status)
+        self.failure = self.last_exit if self.last_exit and self.last_exit.code else None
+        self.waiting_reason: str | None = waiting.get("reason")
+        self.is_stuck = self.waiting_reason not in _STARTING
+        self.waiting_text = f"{self.waiting_reason}: {waiting.get('message') or ''}".strip(": ")
+        self._image = status.get("image")
+
+    @property
+    def cannot_start(self) -> bool:
+        """Whether it waits for something else than its next attempt after a crash."""
+        return self.is_stuck and self.waiting_reason != "CrashLoopBackOff"
+
+    @property
+    def short_waiting_text(self) -> str:
+        """Without the kubelet's message, which changes with each attempt."""
+        reason = self.waiting_reason or ""
+        return f"{reason}: {self._image}" if "Image" in reason and self._image else reason
+
+
+class PodState:
+    """The state of a pod whose work is done by the container ``main``. Sidecars may come before that."""
+
+    def __init__(self, pod: Mapping[str, Any] | None, main: str) -> None:
+        pod = pod or {}
+        self._status = status = pod.get("status") or {}
+        containers = {one.get("name"): one for one in status.get("containerStatuses") or ()}
+        self.main = ContainerState(containers.pop(main, {}))
+        self.sidecars = [ContainerState(one) for one in containers.values()]
+        self.init = [ContainerState(one) for one in status.get("initContainerStatuses") or ()]
+        self.is_terminating = "deletionTimestamp" in pod.get("metadata", ())
+        conditions = {one.get("type"): one for one in status.get("conditions") or ()}
+        ready, scheduled = conditions.get("Ready") or {}, conditions.get("PodScheduled") or {}
+        self.is_ready: bool = ready.get("status") == "True"
+        self.ready_changed_s = from_timestamp(ready.get("lastTransitionTime"))
+        self.is_unscheduled: bool = scheduled.get("status") == "False"
+        self.why_unscheduled: str = (scheduled.get("message") or "") if self.is_unscheduled else ""
+        # When a node fails, the node controller changes only Ready. Unlike a kubelet, it gives no reason.
+        self.has_silent_node: bool = ready.get("status") == "Unknown" or (
+            ready.get("status") == "False"
+            and (conditions.get("ContainersReady") or {}).get("status") == "True"
+            and ready.get("reason") in (None, "NodeNotReady")
+        )
+
+    @property
+    def waiting_reason(self) -> str | None:
+        if self.is_unscheduled:
+            return "Unschedulable"
+        if self.main.waiting_reason == "PodInitializing" and all(one.is_waiting for one in self.init):
+            return "ContainerCreating"  # it may wait for a volume, like a pod without init containers
+        return self.main.waiting_reason
+
+    def crash(self, since_s: float) -> ContainerExit | None:
+        """The main container's failure, if it doesn't run, or has failed again after ``since_s``."""
+        main = self.main
+        if main.failure is None or self.is_terminating:
+            return None
+        is_looping = main.restarts > 1 and main.failure.finished_s > since_s
+        return main.failure if is_looping or not main.is_running else None
+
+    def explain(self) -> tuple[Cause | None, str]:
+        """Why a member's pod doesn't serve, and one line that says so.
+
+        The line contains no counters or times, because they would change the status in every pass.
+        """
+        main, cause = self.main, self._main_cause()
+        if reason := self._status.get("reason"):
+            text = f"{reason}: {self._status.get('message') or ''}".strip(": ")[:256]
+            return cause or pod_cause_in(text), text
+        if self.is_unscheduled:
+            cause = (
+                Cause.VOLUME_PENDING if "unbound immediate" in self.why_unscheduled else Cause.UNSCHEDULABLE
+            )
+            return cause, f"not scheduled: {self.why_unscheduled}"[:256]
+        for init in self.init:
+            if init.failure:
+                # The error of a restore ends with the nearest point that can be restored.
+                error = error_in(init.failure.message) or init.failure.code
+                return Cause.INIT_FAILED, f"init container {init.name} failed: {error}"[:900]
+            if init.waiting_reason and init.waiting_reason != "PodInitializing":
+                text = f"init container {init.name}: {init.short_waiting_text}"
+                return pod_cause_in(init.waiting_reason) or cause, text[:256]
+        if main.is_running:
+            return None, ""
+        if main.failure:
+            return cause, f"exited with {main.failure.code}: {main.failure.message}".strip(": ")[:256]
+        if main.is_stuck:
+            return cause, main.short_waiting_text[:256]
+        return None, next(
+            (f"init container {one.name} is running" for one in self.init if one.is_running), ""
+        )
+
+    def _main_cause(self) -> Cause | None:
+        reason, failure = self.main.waiting_reason, self.main.failure
+        if reason and (cause := pod_cause_in(reason)):
+            return cause
+        # With one of its own exit codes, a member asks to be replaced.
+        if failure is None or failure.code in tuple(ExitCode):
+            return None
+        return Cause.OUT_OF_MEMORY if failure.is_out_of_memory else Cause.CRASH_LOOP
+
+
+def error_in(message: str) -> str:
+    """The error in an agent's termination message. Any other message is returned as it is."""
+    try:
+        return str(json.loads(message)["error"])
+    except (ValueError, TypeError, KeyError):
+        return message
+
+
+def _last_exit(container: Mapping[str, Any]) -> ContainerExit | None:
+    """How the container last ended, even if it is running again."""
+    for place in ("state", "lastState"):
+        ended = (container.get(place) or {}).get("terminated")
+        if ended is not None:
+            # Without a message, the reason may be OOMKilled. Most reasons say nothing.
+            reason = "" if ended.get("reason") in ("Completed", "Error") else ended.get("reason")
+            return ContainerExit(
+                code=int(ended.get("exitCode", 0)),
+                finished_s=from_timestamp(ended.get("finishedAt")),
+                message=str(ended.get("message") or reason or "").strip()[:1024],
+                last_line=str(ended.get("message") or "").strip().rpartition("\n")[2],
+                is_out_of_memory=reason == "OOMKilled",
+            )
+    return None
