@@ -8,6 +8,7 @@ from click.shell_completion import CompletionItem
 from kvclient.output.go_text import size
 from kvtools.ctl.app import LazyGroup
 from kvtools.ctl.backup import backup as of_kvctl
+from kvtools.ctl.rollback import undelete
 from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
@@ -143,7 +144,7 @@ class _Backup(LazyGroup):
 
 backup = _Backup(
     "backup",
-    commands={**of_kvctl.commands, "now": now},
+    commands={**of_kvctl.commands, "now": now, "undelete": undelete},
     context_settings={"ignore_unknown_options": True},
     subcommand_metavar="[CLUSTER] | COMMAND [ARGS]...",
     help="Take a backup now: `backup` is short for `backup now`.\n\n"
