@@ -71,8 +71,7 @@ class Fence:
         """Whether another switch has stopped the source.  A real alarm names a member or has no claim."""
         if (await _status(self._source)).state.fenced_by not in (0, self._owner):
             return True
-        members = (await self._source.call(MEMBER_LIST, MemberListRequest())).members
-        owners = {alarm.memberID for alarm in await self._alarms()} - {member.ID for member in members}
+        owners = {alarm.memberID for alarm in await self._alarms()} - await _member_ids(self._source)
         if _NO_ID in owners:
             return min(await self._claims(), default=self._claim) != self._claim
         return bool(owners - {self._owner})
@@ -98,7 +97,7 @@ class Fence:
                 stop = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=self._owner, text=successor)
                 await control.step(source, stop)
             return
-        if status.HasField("header") or await _is_member(source):
+        if status.HasField("header") or await _may_be_kvcluster(source):
             if await self.is_up():
                 return
             await self._grant_claim()
@@ -181,7 +180,14 @@ async def _status(source: Client) -> FollowStatusResponse:
     return FollowStatusResponse()
 
 
-async def _is_member(source: Client) -> bool:
-    """Only the format of its snapshot tells version 0.1.0 from etcd."""
+async def _member_ids(source: Client) -> set[int]:
+    """Empty for etcd's gRPC proxy, which lists itself without an ID."""
+    return {member.ID for member in (await source.call(MEMBER_LIST, MemberListRequest())).members} - {_NO_ID}
+
+
+async def _may_be_kvcluster(source: Client) -> bool:
+    """Only the format of its snapshot tells version 0.1.0 from etcd, and a proxy hides even that."""
+    if not await _member_ids(source):
+        return True
     async with aclosing(source.maintenance.snapshot()) as chunks:
         return (await anext(chunks)).data.startswith(MAGIC)
