@@ -6,7 +6,7 @@ All calls block.  A file's SHA-256 is in its name or in its manifest, so damage 
 import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -133,13 +133,22 @@ class Archive:
         return f"{segment.stem(cluster_id)}-{_digest(data)}{suffix(self._key)}", data
 
     def prune(self, retention: Retention, now_ms: int, catalog: Catalog | None = None) -> list[str]:
-        """Delete the files that a generation no longer needs, by default the newest.  Return their names.
+        """Delete the expired files up to a generation, by default the newest.  Return their names.
 
         Raises:
             DamagedFileError: The snapshot that would replace the older ones is damaged, so they stay.
         """
         catalog = catalog or self.catalog()
-        kept = retention.oldest_kept(catalog, now_ms)
+        names = self._delete_before(catalog, retention.oldest_kept(catalog, now_ms))
+        later = catalog.snapshots
+        for earlier in reversed(self.catalogs()) if catalog.generation > 1 else ():
+            if earlier.generation < catalog.generation:
+                with suppress(DamagedFileError):  # No new snapshot can mend it, so all its files stay.
+                    names += self._delete_before(earlier, retention.oldest_kept(earlier, now_ms, later))
+                later = earlier.snapshots + later
+        return names
+
+    def _delete_before(self, catalog: Catalog, kept: Snapshot | None) -> list[str]:
         if kept is None or not (names := files_before(catalog, kept)):
             return []
         files = self.generation(catalog.generation)

@@ -11,7 +11,7 @@ from kvnode.backup.replay import Replay, auth_state
 from kvtools.backup.archive import Archive
 from kvtools.backup.clock import PRECISION_MS
 from kvtools.backup.notes import Hole, UsersHole
-from kvtools.backup.users import period_of_change
+from kvtools.backup.users import may_withdraw_access, period_of_change
 from kvtools.backup.window import HoleError, Point, Window
 from kvtools.changes.errors import DamagedFileError
 from kvtools.changes.threads import map_ahead
@@ -38,6 +38,8 @@ class Cut:
         self._poll_ms = _DEFAULT_POLL_MS
         self._is_past = self._is_unclaimed = False
         self._later_polls: list[_Poll] = []
+        #: Whether the change that `settle_users` couldn't place may have taken somebody's access away.
+        self.may_revive_access = False
 
     def changes(self) -> Iterator[Change]:
         """Yield the changes up to the point.  Raises DamagedFileError and HoleError."""
@@ -66,6 +68,7 @@ class Cut:
             before, after = auth_state(replay.users), auth_state(records)
             if after < before or records == replay.users:
                 continue
+            self.may_revive_access = may_withdraw_access(replay.users, records)
             period = period_of_change(progress.data, before, after)
             if period is None:
                 since = self._progress
@@ -84,6 +87,9 @@ class Cut:
         """Return the last poll, if the cluster has users and no poll follows the replay's revision."""
         is_unpolled = not self._later_polls and self._progress.revision < replay.revision
         return self._progress if is_unpolled and auth_state(replay.users) != auth_state({}) else None
+
+    def is_just_before_writes(self, replay: Replay) -> bool:
+        return any(poll.progress.revision > replay.revision for poll in self._later_polls)
 
     def _includes(self, revision: int, time_ms: int, replay: Replay) -> bool:
         """Return whether the point has a change of users that came after this revision."""

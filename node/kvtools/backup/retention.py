@@ -1,6 +1,7 @@
 """Decides which files of an archive are no longer needed."""
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
@@ -22,14 +23,19 @@ class Retention:
     #: Keep what is needed to restore any time in this many days.
     days: float | None = None
 
-    def oldest_kept(self, catalog: Catalog, now_ms: int) -> Snapshot | None:
-        """Return the oldest snapshot to keep, or None to keep every file."""
-        snapshots, positions = catalog.snapshots, []
+    def oldest_kept(self, catalog: Catalog, now_ms: int, later: Sequence[Snapshot] = ()) -> Snapshot | None:
+        """Return the oldest snapshot to keep, or None to keep every file.
+
+        The snapshots of ``later`` generations count too, but never replace this generation's last one.
+        """
+        snapshots, positions = [*catalog.snapshots, *later], []
         if self.count is not None:
             positions.append(len(snapshots) - max(self.count, 1))
         if self.days is not None and snapshots:
             positions.append(_first_needed([each.time_ms for each in snapshots], now_ms, self.days * _DAY_MS))
-        return snapshots[max(min(positions), 0)] if snapshots and positions else None
+        if not (catalog.snapshots and positions):
+            return None
+        return snapshots[max(min(*positions, len(catalog.snapshots) - 1), 0)]
 
 
 def files_before(catalog: Catalog, kept: Snapshot) -> list[str]:

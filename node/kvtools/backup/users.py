@@ -7,14 +7,16 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
+from kvnode.backup.replay import auth_state
 from kvnode.pb.history_pb2 import Lineage, UsersChange
+from kvnode.storage.keyspace import ROLE_PREFIX, USER_PREFIX
 
 from kvtools.backup.clock import end_of_second
 from kvtools.backup.notes import UsersHole
 
-__all__ = ["MAX_DOUBT_MS", "encode_log", "period_of_change"]
+__all__ = ["MAX_DOUBT_MS", "encode_log", "may_withdraw_access", "period_of_change"]
 
-#: If users are in doubt for longer, the period is a hole.  Otherwise a restore only warns.
+#: If users are in doubt for longer, the period is a hole.
 MAX_DOUBT_MS: Final = 10_000
 
 #: The auth revision, and whether authentication is on.
@@ -23,6 +25,14 @@ AuthState = tuple[int, bool]
 
 def encode_log(changes: Sequence[UsersChange]) -> bytes:
     return Lineage(users_changes=changes).SerializeToString()
+
+
+def may_withdraw_access(before: dict[bytes, bytes], after: dict[bytes, bytes]) -> bool:
+    """Return whether a user or role was changed or deleted, or authentication was turned on."""
+    accounts = (key for key in before if key.startswith((USER_PREFIX, ROLE_PREFIX)))
+    return auth_state(before)[1] < auth_state(after)[1] or any(
+        before[key] != after.get(key) for key in accounts
+    )
 
 
 def period_of_change(log: bytes, before: AuthState, after: AuthState) -> UsersHole | None:

@@ -25,6 +25,8 @@ class Point:
     time_ms: int | None = None
     #: By default, the only generation that can be meant.
     generation: int | None = None
+    #: If the point's users are unknown, take the earlier ones even if they had more access.
+    allows_earlier_users: bool = False
 
     @property
     def is_latest(self) -> bool:

@@ -5,6 +5,7 @@ import logging
 import signal
 import time
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -215,12 +216,18 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
     type=click.Path(dir_okay=False, path_type=Path),
     help="Write a snapshot file instead of a data directory.",
 )
+@click.option(
+    "--allow-earlier-users",
+    is_flag=True,
+    help="If the point's users are unknown, take the earlier ones, although some were changed or deleted.",
+)
 @SCRATCH
 def restore(
     archive: "Archive",
     point: "Point",
     snapshot_file: Path | None,
     data_dir: Path | None,
+    allow_earlier_users: bool,
     scratch_dir: Path | None,
     **member: Any,
 ) -> None:
@@ -238,6 +245,7 @@ def restore(
         snapshot_file and member["bump_revision"]
     ):
         raise click.UsageError("--bump-revision and --mark-compacted need each other, and --data-dir")
+    point = replace(point, allows_earlier_users=allow_earlier_users)
     catalog = archive.catalog_for(point)
     if snapshot_file is not None:
         if not snapshot_file.parent.is_dir():

@@ -120,6 +120,20 @@ async def test_retention_spares_the_backups_of_a_wiped_cluster(
     assert (done.code, "Generation 2: Checked" in done.error_text) == (1, True)
 
 
+@pytest.mark.parametrize("member", [{}], indirect=True)
+def test_an_earlier_generation_shrinks_to_its_last_state(member: MemberProcess, archive: Archive) -> None:
+    options = [f"--endpoints={member.client_url}", "--command-timeout=60s", "--dial-timeout=60s"]
+    counts = []
+    for key in "abcxyz":
+        if key == "x":
+            replace_disk(member)
+        put(member, key)
+        assert call_kvctl([], *options, "backup", "run", str(archive.store), "--keep=3").code == 0
+        counts.append(len(archive.catalogs()[0].snapshots))
+    assert counts == [1, 2, 3, 2, 1, 1]
+    assert keys(archive, generation=1) == "a b c"
+
+
 async def test_a_running_archiver_notices_a_rolled_back_disk_with_the_same_last_write(
     member: MemberProcess, client: Client, archive: Archive
 ) -> None:

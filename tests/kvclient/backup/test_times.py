@@ -83,7 +83,9 @@ async def test_writes_of_an_outage_get_their_times_whatever_the_archiver_s_clock
     assert next(archive.catalog().windows()).last_time_ms < 1000 * (time.time() + 1)
 
 
-async def test_without_the_cluster_s_times_an_outage_is_a_hole(archive: Archive, tmp_path: Path) -> None:
+async def test_without_the_cluster_s_times_an_outage_is_a_hole(
+    archive: Archive, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     with ClusterProcesses(tmp_path, flags={"max-feature-level": "1"}) as cluster:
         async with Client(cluster.endpoints, timeout_s=60) as client:
             await catch_up(client, archive)
@@ -97,6 +99,7 @@ async def test_without_the_cluster_s_times_an_outage_is_a_hole(archive: Archive,
     hole = refused.value.hole
     assert (hole.from_revision, hole.to_revision) == (1, 3)
     assert [restored(archive, Point(time_ms=each)) for each in (hole.from_ms, hole.to_ms)] == [1, 3]
+    assert "recorded no times" in caplog.text
     assert restored(archive, Point(2)) == 2
     (window,) = json.loads(call_kvctl([], "backup", "list", str(archive.store), "-w", "json").text)["windows"]
     assert window["holes"] == [{"from": time_text(hole.from_ms), "to": time_text(hole.to_ms)}]
@@ -153,6 +156,21 @@ async def test_users_that_changed_in_an_outage_are_placed_or_reported(
         restored(archive, between)
     ((from_ms, to_ms),) = archive.catalog().gaps()
     assert from_ms < between.time_ms < to_ms
+
+
+async def test_a_deleted_user_comes_back_only_on_request(client: Client, archive: Archive) -> None:
+    await client.auth.add_user("gone", None)
+    await catch_up(client, archive)
+    await client.auth.delete_user("gone")
+    between, last = await put(client), await put(client)
+    await client.auth.add_user("successor", None)
+    await catch_up(client, archive)
+    file = Path(archive.store.url("restored"))
+    restore = ("backup", "restore", str(archive.store), f"--revision={between}", f"--snapshot-file={file}")
+    assert "its users are unknown" in call_kvctl([], *restore).error_text
+    assert not file.exists()
+    assert call_kvctl([], *restore, "--allow-earlier-users").code == 0
+    assert not has_user(archive, Point(last), "gone")
 
 
 async def test_a_restore_says_that_no_poll_follows_its_last_write(

@@ -184,6 +184,8 @@ class Backups:
     def _restore(self, *point: str, rule: str = "") -> Restored | None:
         """Restore a point, and read it from a member. It must be a state that the source has had."""
         self._trial.wipe()
+        if self._stage.checkout is None:
+            point += ("--allow-earlier-users",)
         if not (done := self._kvctl("restore", *point, *self._trial.identity, rule=rule)).succeeded:
             return None
         found = Restored(self._read_trial(), done)
