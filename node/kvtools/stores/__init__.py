@@ -57,14 +57,12 @@ def open_store(url: str, options: StoreOptions | None = None) -> Store:
 
 
 def _check_folder(path: str, options: StoreOptions) -> None:
-    """Refuse a path that probably means another place."""
+    """Tell the user if a path probably means another place."""
     if path.startswith("~/") and not Path(path).exists():
         raise StoreError(f"the shell has not expanded the ~ in {path!r}; write $HOME{path[1:]}")
-    if not (options.endpoint or options.region):
-        return
-    problem = f"{path!r} is a local folder, but an endpoint or a region is only for a bucket"
-    if not path.startswith(("/", "./", "../")):
-        raise StoreError(
-            f"{problem}. Write s3://{path} (or gs://, az://) for a bucket, ./{path} for a folder"
+    if options.endpoint or options.region:
+        logging.getLogger(__name__).warning(
+            "%r is a local folder, so the endpoint and the region are ignored."
+            " A bucket's URL begins with s3://, gs:// or az://",
+            path,
         )
-    logging.getLogger(__name__).warning("%s; the folder is used", problem)

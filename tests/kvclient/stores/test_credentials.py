@@ -154,15 +154,13 @@ def test_unreadable_credentials_are_refused(
         open_store(f"{scheme}://{BUCKET}", StoreOptions(endpoint=mock.url))
 
 
-def test_an_ambiguous_place_is_refused(mock: MockBucket, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_ambiguous_place_gets_a_message(mock: MockBucket, caplog: pytest.LogCaptureFixture) -> None:
     for options in (StoreOptions(endpoint=mock.url), StoreOptions(region="eu-west-1")):
-        with pytest.raises(StoreError, match="Write s3://backups/demo"):
-            open_store("backups/demo", options)
+        open_store("backups/demo", options)
+    assert caplog.text.count("'backups/demo' is a local folder") == 2
     for url in ("s3//backups", "~/backups"):
         with pytest.raises(StoreError, match=url):
             open_store(url)
-    open_store("./backups", StoreOptions(endpoint=mock.url))
-    assert "the folder is used" in caplog.text
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
