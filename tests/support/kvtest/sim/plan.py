@@ -127,7 +127,9 @@ PLANS = {
         seconds=30.0, stalled_disks=0.3, slow_disks=0.1, crashes=0.05, partitions=0.05, freezes=0.05
     ),
     "any-requests": SimPlan(requests=60.0, writes=10.0, conf_changes=0.5, log_entries=40),
-    "following": SimPlan(follower_kills=0.3, writes=25.0, renewals=20.0, crashes=0.12, repair_s=(0.01, 0.5)),
+    "following": SimPlan(
+        follower_kills=0.3, writes=25.0, renewals=20.0, crashes=0.12, log_entries=30, repair_s=(0.01, 0.5)
+    ),
     "readers": SimPlan(
         readers=3, reader_changes=1.5, reads=40.0, transfers=0.3, full_disks=0.3, log_entries=60, seconds=15.0
     ),
