@@ -9,6 +9,7 @@ from kvoperator.clients.kube import (
     STATEFUL_SETS,
     Manifest,
 )
+from kvtest.effort import IS_THOROUGH
 from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 
 __all__ = [
@@ -33,11 +34,22 @@ async def settled(replicas: int = 3, **spec: Any) -> World:
 
 
 async def turns(world: World, count: int, *, seconds: int = 1) -> None:
-    for _ in range(count):
+    """Let time pass. In a long wait, the operator runs only every 5 s while nothing happens."""
+    quiet_turns, last_pass_s = 0, world.now_s
+    for left in reversed(range(count)):
+        before = _activity(world)
         world.now_s += seconds
         world.run_controllers()
-        await world.operator_pass()
+        is_quiet = count >= 30 and quiet_turns >= 2 and _activity(world) == before and not IS_THOROUGH
+        if not is_quiet or not left or world.now_s - last_pass_s >= 5:
+            await world.operator_pass()
+            last_pass_s = world.now_s
+        quiet_turns = quiet_turns + 1 if _activity(world) == before else 0
         world.check()
+
+
+def _activity(world: World) -> tuple[int, int]:
+    return world.kube._version, len(world.log)
 
 
 def identities(world: World) -> dict[str, int]:
