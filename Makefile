@@ -45,7 +45,7 @@ ui: $(VENV)/.members ## open the console on a demo cluster with some traffic; LI
 	@PYTHONPATH=tests/support $(BIN)/python docs/tools/ui.py $(if $(LISTEN),--listen $(LISTEN))
 
 # More workers than cores: many tests wait for a timeout or a disk.
-JOBS ?= 5
+JOBS ?= 4
 MARKS ?= not nightly
 # Runs the tests that match both MARKS and the given expression. ARGS are more arguments for pytest.
 PYTEST = $(BIN)/python -m pytest -q --numprocesses $(JOBS) --dist worksteal -m '$(1)$(if $(MARKS), and ($(MARKS)))' $(ARGS)
@@ -53,7 +53,7 @@ PYTEST = $(BIN)/python -m pytest -q --numprocesses $(JOBS) --dist worksteal -m '
 check: lint ## run lint and the fast tests
 	$(call PYTEST,not slow and not outside)
 
-test: $(VENV)/.installed ## run the tests that need only Python, without the long hunts; JOBS=5 at a time
+test: $(VENV)/.installed ## run the tests that need only Python, without the long hunts; JOBS=4 at a time
 	KVNODE_PURE=1 KVTEST_NO_SKIPS=1 $(call PYTEST,not outside)
 
 test-outside: $(VENV)/.installed ## run the tests that need etcd, kube-apiserver, helm, Chromium, Prometheus, git or root

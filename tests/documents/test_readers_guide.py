@@ -60,7 +60,7 @@ class Guide:
 
 @pytest.fixture
 def guide(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Guide]:
-    with ClusterProcesses(tmp_path, 1) as cluster:
+    with ClusterProcesses(tmp_path, 1, flags={"max-feature-level": "1"}) as cluster:
         for name in ("ETCDCTL_DIAL_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"):
             monkeypatch.setenv(name, "60s")
         made = Guide(cluster)

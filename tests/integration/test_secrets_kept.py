@@ -81,7 +81,8 @@ def test_no_secret_appears_in_logs_pages_or_errors(
         body = json.dumps({"name": "root", "password": WRONG_PASSWORD}).encode()
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(f"{member.client_url}/v3/auth/authenticate", body, timeout=20)
-        caller.errors += refused.value.read().decode()
+        with refused.value:
+            caller.errors += refused.value.read().decode()
     assert member.process is not None
     exposed = {
         "errors": caller.errors,

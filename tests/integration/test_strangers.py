@@ -30,7 +30,8 @@ def post(member: MemberProcess, path: str, body: dict[str, str | int]) -> tuple[
         with urllib.request.urlopen(request, timeout=20) as answer:
             return answer.status, json.load(answer)
     except urllib.error.HTTPError as error:
-        return error.code, json.load(error)
+        with error:
+            return error.code, json.load(error)
 
 
 async def test_an_unknown_alarm_type_is_refused_and_all_members_stay_healthy(

@@ -13,7 +13,7 @@ import click
 import pytest
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.app import OWN_COMMANDS, plugin, run
-from kvoperator.plugin.private_files import in_memory, in_temp_dir
+from kvoperator.plugin.private_files import in_temp_dir, private_file
 from kvtest.documents import ROOT
 from kvtest.plugin import Plugin
 from kvtools.ctl.app import kvctl
@@ -128,13 +128,13 @@ def test_bash_completes_kvctl(tmp_path: Path) -> None:
     assert Plugin(tmp_path, Path(os.devnull)).shell(script).text == "list\n"
 
 
-@pytest.mark.parametrize("make", [in_memory, in_temp_dir])
+@pytest.mark.parametrize("make", [private_file, in_temp_dir])
 def test_only_the_owner_can_read_a_key_and_only_meanwhile(make) -> None:
     with ExitStack() as stack:
         path = Path(make(stack, b"key"))
         assert path.read_bytes() == b"key"
         assert any(stat.S_IMODE(one.stat().st_mode) & 0o077 == 0 for one in (path, path.parent))
-    assert make is in_memory or not path.parent.exists()
+    assert path.is_relative_to("/proc") or not path.parent.exists()
 
 
 def test_a_killed_plugin_leaves_no_key() -> None:

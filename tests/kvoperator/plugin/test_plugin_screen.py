@@ -30,7 +30,7 @@ def facts(name: str = "demo", node: str = "node", **changes: object) -> Json:
         "status": "AllGood",
         "serves": True,
         "clusterID": "8f3c61d2a07be594",
-        "version": "0.2.0",
+        "version": "0.3.0",
         "tls": True,
         "authentication": True,
         "operation": None,

@@ -15,7 +15,7 @@ async def test_the_delay_is_understood_and_a_reader_is_listed_apart_from_voters_
     tmp_path: Path,
 ) -> None:
     client, url = MemberClient(), f"http://127.0.0.1:{free_port()}"
-    with ClusterProcesses(tmp_path, 1) as cluster:
+    with ClusterProcesses(tmp_path, 1, flags={"max-feature-level": "1"}) as cluster:
         async with Client(cluster.endpoints, timeout_s=60) as direct:
             await direct.put("key", "value")
             with pytest.raises(MemberRefusedError) as refused:
