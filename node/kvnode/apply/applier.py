@@ -650,7 +650,7 @@ class Applier:
             return LevelTooLowError()
         if kind not in CHANGING_USERS:
             return handler(payload, wants_answer)
-        if self._cluster.is_following:
+        if self._cluster.is_following_or_fenced:
             return self.following.refusal()
         auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
         result = handler(payload, wants_answer)
@@ -673,7 +673,7 @@ class Applier:
     def _alarm_error(self) -> KvError:
         if self._cluster.is_corrupt:
             return CorruptClusterError()
-        return self.following.refusal() if self._cluster.is_following else NoSpaceError()
+        return self.following.refusal() if self._cluster.is_following_or_fenced else NoSpaceError()
 
 
 def _is_never_local(request_id: int) -> bool:

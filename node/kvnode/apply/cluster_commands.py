@@ -81,7 +81,7 @@ class ClusterCommands:
         #: Whether no majority is known to have the right data, so that all writes are refused.
         self.is_corrupt = False
         #: Whether only FOLLOW commands may change keys, leases and users.
-        self.is_following = False
+        self.is_following_or_fenced = False
         #: Either of the two.
         self.refuses_writes = False
         #: What has changed since ``begin``.
@@ -103,8 +103,8 @@ class ClusterCommands:
         self._writes = batch
         self.membership_changed = self.alarms_changed = False
 
-    def set_following(self, *, is_on: bool) -> None:
-        self.is_following = is_on
+    def set_following_or_fenced(self, *, is_on: bool) -> None:
+        self.is_following_or_fenced = is_on
         self._update_alarm_flags()
 
     def _alarm(self, payload: bytes, wants_answer: bool) -> _Result | None:
@@ -200,4 +200,4 @@ class ClusterCommands:
             self.is_corrupt = UNKNOWN_MEMBER in corrupt or 2 * len(voters - corrupt) <= len(voters)
         else:
             self.is_corrupt = False
-        self.refuses_writes = self.is_corrupt or self.is_following
+        self.refuses_writes = self.is_corrupt or self.is_following_or_fenced

@@ -163,7 +163,7 @@ class Following:
         return result
 
     def _guard_writes(self) -> None:
-        self._cluster.set_following(is_on=self._state.phase in _ON or bool(self._state.fenced_by))
+        self._cluster.set_following_or_fenced(is_on=self._state.phase in _ON or bool(self._state.fenced_by))
 
     def _step(self, request: FollowRequest, batch: WriteBatch) -> Steps[None]:
         state = self._state
