@@ -8,16 +8,19 @@ from typing import TypeVar
 import click
 from kvclient.client import Client
 from kvclient.errors import ConnectionFailedError, KvClientError
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError
 from kvclient.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from kvclient.output.stdout import for_stderr
 from kvnode.pb import rpc_pb2
+from kvnode.pb.follow_pb2 import FollowState
 from kvnode.status import StatusCode
 
 from kvtools.ctl.app import LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import REVISION
 
-__all__ = ["ask_each", "check_quorum", "chosen_endpoints", "endpoint"]
+__all__ = ["ask_each", "check_quorum", "chosen_endpoints", "endpoint", "follow_state"]
 
 T = TypeVar("T")
 
@@ -150,14 +153,25 @@ async def _health_of(name: str) -> EndpointHealth:
     return EndpointHealth(name, not failure, time.monotonic() - started_s, failure)
 
 
-async def _alarm_failure(client: Client) -> str:
+async def follow_state(client: Client) -> FollowState:
     try:
-        raised = await client.maintenance.alarms()
+        return (await control.status(client)).state
+    except FollowError:  # the server knows no fence but an alarm
+        return FollowState()
+
+
+async def _alarm_failure(client: Client) -> str:
+    """A fence with feature level 2 is listed among the alarms, but the member is healthy."""
+    try:
+        alarms = list((await client.maintenance.alarms()).alarms)
+        may_be_fenced = any(one.alarm == rpc_pb2.AlarmType.CORRUPT for one in alarms)
+        if may_be_fenced and (owner := (await follow_state(client)).fenced_by):
+            alarms = [one for one in alarms if one.memberID != owner]
     except KvClientError:
         return "Unable to fetch the alarm list"
-    if not raised.alarms:
+    if not alarms:
         return ""
-    return "Active Alarm(s): " + "".join(f"{rpc_pb2.AlarmType.Name(a.alarm)} " for a in raised.alarms)
+    return "Active Alarm(s): " + "".join(f"{rpc_pb2.AlarmType.Name(a.alarm)} " for a in alarms)
 
 
 def _report_failures(what: str, answers: Sequence[tuple[str, object]], *, with_reason: bool) -> None:

@@ -6,15 +6,12 @@ from pathlib import Path
 import click
 from kvclient.client import Client
 from kvclient.errors import KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvclient.output.go_text import duration
 from kvclient.output.printer import EndpointDefrag
 from kvnode import __version__
-from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 
 from kvtools.ctl.app import KvctlCommand, LazyGroup, global_options
-from kvtools.ctl.endpoint import chosen_endpoints
+from kvtools.ctl.endpoint import chosen_endpoints, follow_state
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import HEX_ID
 
@@ -106,17 +103,10 @@ def alarm_list() -> None:
 
     async def show(client: Client) -> None:
         session().printer(for_people="table").alarms(await client.maintenance.alarms())
-        if (state := await _follow_state(client)).fenced_by:
+        if (state := await follow_state(client)).fenced_by:
             click.echo(f"This cluster takes no writes: it was switched to {state.replaced_by}.", err=True)
 
     session().run(show)
-
-
-async def _follow_state(client: Client) -> FollowState:
-    try:
-        return (await control.status(client)).state
-    except FollowError:  # the server knows no fence but an alarm
-        return FollowState()
 
 
 @alarm.command("disarm")
@@ -128,15 +118,13 @@ def alarm_disarm() -> None:
 
         # Combines several responses, so it has no header.
         done = rpc_pb2.AlarmResponse()
+        state = await follow_state(client)
         raised = await client.maintenance.alarms()
         for member_alarm in raised.alarms:
             response = await client.maintenance.disarm(member_alarm)
             done.alarms.extend(response.alarms)
         session().printer().alarms(done)
-        if (state := await _follow_state(client)).fenced_by:
-            await control.step(
-                client, FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=state.fenced_by)
-            )
+        if state.fenced_by:
             click.echo(
                 f"This cluster takes writes again.  It had been switched to {state.replaced_by}.", err=True
             )

@@ -12,7 +12,7 @@ from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.methods import ALARM
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
-from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
+from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType
 from kvtest.following import FollowerProcess, caught_up, eventually, following, kvctl, last_steps
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
@@ -132,7 +132,9 @@ async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Star
     await asyncio.to_thread(old.start)
     assert [old[0].http_get(path)[0] for path in ("/health", "/readyz", "/livez")] == [200] * 3
     assert "kvnode_fenced 1" in old[0].http_get("/metrics")[1]
-    assert not (await source.maintenance.alarms()).alarms
+    assert (await kvctl(old, "endpoint", "health")).returncode == 0
+    await source.maintenance.disarm(AlarmMember(alarm=AlarmType.CORRUPT))  # as a follower of 0.2.0 gives up
+    assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [7]
     for call in (
         source.put("key", "1"),
         source.delete("key"),
@@ -146,6 +148,17 @@ async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Star
     with pytest.raises(FollowError, match="was lifted"):  # as a request that was delayed
         await fence.put_up("http://new:2379")
     await source.put("key", "1")
+
+
+async def test_etcdctl_lifts_the_fence_of_a_kvcluster(start: Start, connect: Connect) -> None:
+    etcdctl = program("etcdctl") or pytest.skip("no etcdctl: `tests/kube/kube build` makes one")
+    source = connect(old := start())
+    await Fence(source, 7).put_up("elsewhere")
+    flags = (f"--endpoints={old.endpoints[0]}", "--dial-timeout=60s", "--command-timeout=60s")
+    for command, code in (("endpoint health", 1), ("alarm disarm", 0)):
+        process = await asyncio.create_subprocess_exec(etcdctl, *flags, *command.split())
+        assert await process.wait() == code
+    assert (await source.put("key", "1")).header.revision == 2
 
 
 async def test_ctrl_c_in_a_switch_leaves_one_side_in_charge(

@@ -20,6 +20,7 @@ from kvnode.apply.checks import check_alarm
 from kvnode.apply.cluster_version import MinorVersion, encode_downgrade, parse_minor_version
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import ANONYMOUS
+from kvnode.pb.follow_pb2 import FollowRequest
 from kvnode.pb.rpc_pb2 import (
     AlarmMember,
     AlarmRequest,
@@ -97,7 +98,7 @@ class MaintenanceService:
         """
         if request.action == AlarmRequest.GET:
             await self._member.consensus.confirm_linearizable()
-            return AlarmResponse(alarms=self._alarms(request.alarm))
+            return AlarmResponse(alarms=self._alarms(request.alarm) + self._fences(request.alarm))
         check_alarm(request)
         stops_writes = request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.CORRUPT
         if stops_writes:
@@ -111,7 +112,20 @@ class MaintenanceService:
         )
         if stops_writes:
             self._check_not_fenced()  # the fence may have entered the log first
+        cleared = [AlarmMember(memberID=request.memberID, alarm=request.alarm)]
+        if request.action == AlarmRequest.DEACTIVATE and cleared == self._fences(request.alarm):
+            resume = FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=request.memberID)
+            await self._member.consensus.propose_and_wait(
+                CommandKind.FOLLOW, resume.SerializeToString(), self._gate.caller(call)
+            )
+            return AlarmResponse(alarms=cleared)
         return cast(AlarmResponse, response)
+
+    def _fences(self, kind: AlarmType.ValueType) -> list[AlarmMember]:
+        """A switch's fence is listed as an alarm of its owner, so that any tool's `alarm disarm` lifts it."""
+        owner = self._member.applier.following.state.fenced_by
+        is_listed = owner and kind in (AlarmType.NONE, AlarmType.CORRUPT)
+        return [AlarmMember(memberID=owner, alarm=AlarmType.CORRUPT)] if is_listed else []
 
     def _check_not_fenced(self) -> None:
         """A follower of version 0.2.0 sees only alarms.  With one of its own, it would take over too."""
