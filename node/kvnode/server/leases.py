@@ -139,6 +139,12 @@ class Leases:
             await self._checkpoint([(lease_id, 0) for lease_id in renewal.checkpointed])
         await self._consensus.confirm_linearizable()
         ttls_s = renewal.finish(self._loop.time())
+        if (following := self._state.applier.following).state.fenced_by:
+            # The lease may expire in the cluster that takes over, so promise nothing.  The caller asks again
+            # until its timeout, which keeps the lease alive here in case the switch is undone.
+            refusal = following.refusal()
+            await asyncio.sleep(CHECK_S)
+            raise refusal
         self._stats.lease_renewed += sum(ttl_s > 0 for ttl_s in ttls_s)
         return _encode_numbers(ttls_s)
 

@@ -161,6 +161,19 @@ async def test_etcdctl_lifts_the_fence_of_a_kvcluster(start: Start, connect: Con
     assert (await source.put("key", "1")).header.revision == 2
 
 
+async def test_a_fenced_kvcluster_confirms_a_renewal_only_if_the_switch_is_undone(
+    start: Start, connect: Connect
+) -> None:
+    source = connect(start(election_timeout="5000"))
+    fence, lease = Fence(source, 7), await source.lease.grant(8)
+    await fence.put_up("elsewhere")
+    renewing = asyncio.ensure_future(source.lease.keep_alive_once(lease.ID))
+    done, _ = await asyncio.wait([renewing], timeout=lease.TTL + 0.5)
+    assert not done
+    await fence.lift()
+    assert (await renewing).TTL == lease.TTL
+
+
 async def test_ctrl_c_in_a_switch_leaves_one_side_in_charge(
     start: Start, connect: Connect, tmp_path: Path
 ) -> None:

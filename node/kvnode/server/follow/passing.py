@@ -194,7 +194,7 @@ class Passing:
         return response
 
     async def _ask_about_leases(self, method: RelayCall.Method.ValueType, request: bytes) -> bytes | None:
-        """Like ``_call``.  A stopped source still renews leases, but that counts only before the switch."""
+        """Like ``_call``.  A stopped etcd still renews leases, but that counts only before the switch."""
         answer = await self._call(method, request)
         if answer is not None:
             await self._consensus.confirm_linearizable()
