@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from kvclient.client import Client
+from kvclient.errors import KvClientError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.output.printer import UnsupportedFormatError
@@ -206,21 +207,53 @@ def _warn_of_probes(found: FollowStatusResponse) -> None:
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Give up after this time.")
 def switch(force: bool, skip_hash_check: bool, timeout: float) -> None:
     """Stop the source's writes, compare both sides, and let this cluster take over."""
+    parent = click.get_current_context().parent
+    source_options = parent.params if parent else {}
 
     async def take_over(client: Client) -> None:
         before = await control.status(client)
         if before.state.phase == FollowState.SWITCHED:
-            raise FollowError(
-                f"this cluster has switched already, at revision {before.state.switched_revision}."
-                f"  {_past_move(before.state)}  Another move needs a new cluster"
-            )
-        if force:
+            await _repeat_switch(before.state, source_options, force=force)
+        elif force:
             _print_forced(before, await control.force_switch(client))
         else:
             _warn_of_probes(before)
             _print_switched(await control.switch(client, timeout_s=timeout, skips_hash=skip_hash_check))
 
     _run(take_over)
+
+
+async def _repeat_switch(state: FollowState, params: dict[str, Any], *, force: bool) -> None:
+    """A script may retry after a timeout, but a person may also want a new move.  Only the source tells."""
+    from kvtools.migrate.proof import check_finished_move
+
+    if force:
+        past = f"{_switched(state)}  {_past_move(state)}"
+        write_line(past if session().is_plain else json.dumps(_state_fields(state)))
+        return
+    refusal = (
+        f"this cluster has switched already, at revision {state.switched_revision}.  {_past_move(state)}"
+    )
+    try:
+        async with _former_source(state, params) as source:
+            await check_finished_move(source, state)
+    except FollowError as error:
+        raise FollowError(f"{refusal}  Another move needs a new cluster ({error})") from None
+    except (KvClientError, click.UsageError) as error:
+        raise FollowError(
+            f"{refusal}  It is unknown whether the source is still stopped ({error}).  If it runs, give the"
+            " follower's --from options before `switch`"
+        ) from None
+    _print_switched(state)
+
+
+def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
+    """Without --from options, the cluster's own may do: its users came from the source."""
+    endpoints = params["from"] or state.source
+    credentials = _credentials(params["from_user"], params["from_password"])
+    if endpoints.startswith("http:") or credentials or params["from_cacert"] or params["from_cert"]:
+        return _source(params | {"from": endpoints}, credentials or session().credentials())
+    return session().client_of(*endpoints.split(","))
 
 
 def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:

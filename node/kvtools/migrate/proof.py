@@ -152,11 +152,9 @@ def _mark_in(status: FollowStatusResponse) -> Mark:
 
 async def check_finished_move(source: Client, state: FollowState) -> None:
     """Refuse unless the source is still as the cluster's switch has left it."""
+    if state.was_forced:
+        raise FollowError("that switch was forced")
     header = await current(source)
     is_unchanged = (header.cluster_id, header.revision) == (state.source_id, state.switched_revision)
-    if (
-        state.was_forced
-        or not is_unchanged
-        or not await Fence(source, state.fence_id, {state.fence_id}).is_up()
-    ):
+    if not is_unchanged or not await Fence(source, state.fence_id, {state.fence_id}).is_up():
         raise FollowError(f"the source is at revision {header.revision}, and that switch doesn't stop it")

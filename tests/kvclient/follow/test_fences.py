@@ -197,8 +197,11 @@ async def test_a_finished_move_is_not_taken_for_the_next_one(start: Start, conne
         assert "turn off its liveness probe" in (await kvctl(new, "migrate", "switch")).stderr
     follow = ("migrate", "--from", old.endpoints[0])
     assert (await kvctl(new, *follow)).returncode == 0  # a supervisor's restart
+    assert "The source takes no more writes" in (await kvctl(new, "migrate", "switch")).stdout
     await source.maintenance.disarm((await source.maintenance.alarms()).alarms[0])
     for command in (follow, ("migrate", "switch")):
         done = await kvctl(new, *command)
         assert (done.returncode, done.stdout) == (1, "")
         assert "Another move needs a new cluster" in done.stderr
+    forced = await kvctl(new, "migrate", "switch", "--force")
+    assert (forced.returncode, "The source" in forced.stdout) == (0, False)
