@@ -4,14 +4,17 @@
 - etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
 - An older kvcluster stores every client's alarm under ID 0, like a real one.  So the switch first grants a
   lease as its claim.  During the alarm no lease can begin or end, and the lowest claim owns the alarm.
+  A full one grants no lease, so there the claim is one more NOSPACE alarm, which keeps its ID.
 """
 
+import asyncio
 import secrets
+from collections import Counter
 from contextlib import aclosing, suppress
 from typing import Final
 
 from kvclient.client import Client
-from kvclient.errors import KvClientError
+from kvclient.errors import KvClientError, NoSpaceError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.methods import ALARM, DELETE_RANGE, LEASE_GRANT, MEMBER_LIST
@@ -21,14 +24,16 @@ from kvnode.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmType,
     DeleteRangeRequest,
+    HashKVResponse,
     LeaseGrantRequest,
+    Member,
     MemberListRequest,
 )
 from kvnode.storage.snapshots import MAGIC
 
 from kvtools.changes.reader import current
 
-__all__ = ["FENCED", "Fence", "needs_alarm"]
+__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "needs_alarm"]
 
 #: How a server with a CORRUPT alarm refuses a write.
 FENCED: Final = "etcdserver: corrupt cluster"
@@ -37,6 +42,7 @@ _NO_ID: Final = 0
 _CLAIM: Final = 0x6B766663
 #: The claim of a follower that died before its alarm holds up other switches for this long.
 _CLAIM_TTL_S: Final = 30
+HASH_TIMEOUT_S: Final = 600.0
 
 
 class Fence:
@@ -73,7 +79,7 @@ class Fence:
             return True
         owners = {alarm.memberID for alarm in await self._alarms()} - await _member_ids(self._source)
         if _NO_ID in owners:
-            return min(await self._claims(), default=self._claim) != self._claim
+            return bool(claims := await self._best_claims()) and self._claim not in claims
         return bool(owners - {self._owner})
 
     async def check_in_charge(self) -> None:
@@ -125,30 +131,57 @@ class Fence:
             own = [alarm for alarm in await self._alarms() if await self._owns(alarm)]
             if not own:
                 return
-            await self._source.maintenance.disarm(own[0])
+            if own[0].memberID == _NO_ID and await _members_differ(self._source):
+                self._raised.discard(self._owner)  # the members' own alarm would be this very one
+            else:
+                await self._source.maintenance.disarm(own[0])
 
-    async def _alarms(self) -> list[AlarmMember]:
+    async def _alarms(self, kind: int = AlarmType.CORRUPT) -> list[AlarmMember]:
         alarms = (await self._source.maintenance.alarms()).alarms
-        return [alarm for alarm in alarms if alarm.alarm == AlarmType.CORRUPT]
+        return [alarm for alarm in alarms if alarm.alarm == kind]
 
     async def _owns(self, alarm: AlarmMember) -> bool:
         if alarm.memberID != _NO_ID:
             return alarm.memberID == self._owner
-        return self._owner in self._raised and min(await self._claims(), default=0) == self._claim
+        return self._owner in self._raised and self._claim in await self._best_claims()
 
     async def _claims(self) -> set[int]:
         return {lease.ID for lease in (await self._source.lease.list()).leases if lease.ID >> 32 == _CLAIM}
 
+    async def _alarm_claims(self) -> set[int]:
+        return {one.memberID for one in await self._alarms(AlarmType.NOSPACE) if one.memberID >> 32 == _CLAIM}
+
+    async def _best_claims(self) -> set[int]:
+        """Of several claims by alarm, one at most was ever alone, and only its switch is in ``raised``."""
+        return {min(leases)} if (leases := await self._claims()) else await self._alarm_claims()
+
+    async def _claim_by_alarm(self) -> None:
+        self._raised.discard(self._owner)
+        claim = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=self._claim, alarm=AlarmType.NOSPACE)
+        await self._source.call(ALARM, claim)
+        if await self._best_claims() != {self._claim} or await self._alarms():
+            raise FollowError(
+                "another cluster has begun to take over from the source.  If that cluster is gone, run"
+                " `kvctl alarm disarm` at the source"
+            )
+        self._raised.add(self._owner)
+
     async def _grant_claim(self) -> None:
         self._raised.add(self._owner)
         await self._revoke_claim()  # that of an earlier follower may be about to expire
-        await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim, TTL=_CLAIM_TTL_S))
+        try:
+            await self._source.call(LEASE_GRANT, LeaseGrantRequest(ID=self._claim, TTL=_CLAIM_TTL_S))
+        except NoSpaceError:
+            await self._claim_by_alarm()
+            return
         if await self._claims() != {self._claim}:
             raise FollowError(
                 f"another cluster has begun to take over from the source in the last {_CLAIM_TTL_S} s"
             )
 
     async def _revoke_claim(self) -> None:
+        if self._claim in await self._alarm_claims() and not await self.is_up():
+            await self._source.maintenance.disarm(AlarmMember(memberID=self._claim, alarm=AlarmType.NOSPACE))
         if self._owner in self._raised and self._claim in await self._claims():
             try:
                 await self._source.lease.revoke(self._claim)
@@ -183,6 +216,27 @@ async def _status(source: Client) -> FollowStatusResponse:
 async def _member_ids(source: Client) -> set[int]:
     """Empty for etcd's gRPC proxy, which lists itself without an ID."""
     return {member.ID for member in (await source.call(MEMBER_LIST, MemberListRequest())).members} - {_NO_ID}
+
+
+async def _members_differ(source: Client) -> bool:
+    """Whether the voters that answer have different data at one revision, and no majority agrees."""
+    voters = [
+        one for one in (await source.call(MEMBER_LIST, MemberListRequest())).members if not one.isLearner
+    ]
+    if len(voters) == 1:
+        return False
+    answers = await asyncio.gather(*(_hash_of(source, voter) for voter in voters))
+    votes = Counter((one.hash_revision, one.compact_revision, one.hash) for one in answers if one)
+    return len(votes) > len({vote[:2] for vote in votes}) and 2 * max(votes.values()) <= len(voters)
+
+
+async def _hash_of(source: Client, member: Member) -> HashKVResponse | None:
+    for url in member.clientURLs:
+        with suppress(KvClientError, ValueError):  # the URL may not fit the client's TLS
+            found = await source.maintenance.hash_kv(url, timeout_s=HASH_TIMEOUT_S)
+            if found.header.member_id == member.ID:
+                return found
+    return None
 
 
 async def _may_be_kvcluster(source: Client) -> bool:

@@ -17,7 +17,7 @@ from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 
 from kvtools.changes.reader import current
 from kvtools.migrate.feed import Feed
-from kvtools.migrate.fence import Fence
+from kvtools.migrate.fence import HASH_TIMEOUT_S, Fence
 from kvtools.migrate.forwarding import Passing
 from kvtools.migrate.steps import Steps
 
@@ -25,7 +25,6 @@ __all__ = ["Switch", "compare", "lift_fence"]
 
 #: A hash reads all data.  If comparing takes longer than this, it isn't repeated while writes are stopped.
 QUICK_HASH_S: Final = 0.3
-_HASH_TIMEOUT_S: Final = 600.0
 _TRIES: Final = 3
 
 log = logging.getLogger(__name__)
@@ -135,7 +134,7 @@ async def _hash(client: Client, revision: int, *, only_if_current: bool = False)
     # Older versions of etcd hash a revision that is the compaction mark only as the current one.
     for asked in (0,) if only_if_current else (revision, 0):
         try:
-            found = await client.maintenance.hash_kv(revision=asked, timeout_s=_HASH_TIMEOUT_S)
+            found = await client.maintenance.hash_kv(revision=asked, timeout_s=HASH_TIMEOUT_S)
         except (CompactedError, FutureRevisionError):
             continue
         if asked or (found.hash_revision or found.header.revision) == revision:

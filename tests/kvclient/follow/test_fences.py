@@ -91,6 +91,26 @@ async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
         await source.put("key", "late")
 
 
+async def test_one_standby_takes_over_from_a_full_source(start: Start, connect: Connect) -> None:
+    source, target = connect(start("2184b70")), connect(start())
+    await source.put("key", "1")
+    await source.call(ALARM, AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=AlarmType.NOSPACE))
+    fences = [Fence(source, 7), Fence(source, 8)]
+    errors = await asyncio.gather(*(one.put_up("elsewhere") for one in fences), return_exceptions=True)
+    assert any(errors)
+    assert [await one.is_up() for one in fences] == [not error for error in errors]
+    for fence in fences:
+        await fence.lift()
+    await fences[0].put_up("elsewhere")
+    assert await fences[1].has_rival()
+    await fences[0].lift()
+    assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [1]
+    async with following(source, target):
+        await control.switch(target)
+    with pytest.raises(KvClientError, match="corrupt cluster"):
+        await source.delete("key")
+
+
 async def test_a_claim_alone_does_not_prove_whose_alarm_it_is(start: Start, connect: Connect) -> None:
     source = connect(start(max_feature_level="1"))
     await (first := Fence(source, 7)).put_up("elsewhere")
