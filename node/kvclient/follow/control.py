@@ -25,6 +25,7 @@ from kvclient.methods import Method
 from kvclient.pinned import ConnectionLostError
 
 __all__ = [
+    "UNCHECKED",
     "ask_switch",
     "finish_refill",
     "force_switch",
@@ -39,6 +40,8 @@ __all__ = [
 
 T = TypeVar("T")
 
+#: Below feature level 2, this is added to the ID of each attempt until a resumed fill has been compared.
+UNCHECKED: Final = 1 << 63
 _STATUS: Final = Method(
     "/kvcluster.Follow/Status", FollowStatusRequest.SerializeToString, FollowStatusResponse.FromString, True
 )
@@ -115,7 +118,12 @@ async def ask_switch(client: Client, *, skips_hash: bool = False) -> int:
 
 async def force_switch(client: Client) -> FollowState:
     """Promote the cluster with what it has.  The source is neither asked nor stopped."""
-    await finish_refill(client, (await status(client)).state)
+    state = (await status(client)).state
+    if state.phase != FollowState.SWITCHED and state.attempt > UNCHECKED:
+        raise FollowError(
+            "the fill was interrupted: its data is incomplete, or no follower has checked it yet"
+        )
+    await finish_refill(client, state)
     return (await step(client, FollowRequest(step=FollowRequest.FORCE_SWITCH))).state
 
 
@@ -130,7 +138,8 @@ async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool =
     while (found := await status(client)).state.phase == FollowState.FOLLOWING and found.problem:
         if loop.time() >= patient_s:
             problem = found.problem + (_FENCED if found.state.fence_id else "")
-            raise FollowError(f"can't switch: {problem}.  If the source is gone for good, use --force")
+            advice = "" if found.has_rival else ".  If the source is gone for good, use --force"
+            raise FollowError(f"can't switch: {problem}{advice}")
         await asyncio.sleep(_LOOK_S)
     switch_id = await _insist(lambda: ask_switch(client, skips_hash=skips_hash))
     reason = "it was cancelled"

@@ -95,7 +95,9 @@ class FollowState(_message.Message):
     """The source's cluster ID, and its endpoints for people to read."""
     source: _builtins.str
     follower: _builtins.int
-    """The only follower whose steps count, and its attempt.  Both are random."""
+    """The only follower whose steps count, and its attempt.  Both are random.
+    Feature level 1 lacks `is_unchecked`, so an attempt above 2^63 stands for it.
+    """
     attempt: _builtins.int
     passes_on: _builtins.bool
     """Whether calls go on to the source."""
@@ -384,6 +386,7 @@ class FollowStatusResponse(_message.Message):
     IS_LAG_KNOWN_FIELD_NUMBER: _builtins.int
     HAS_LEVEL_2_FIELD_NUMBER: _builtins.int
     SPARES_PROBES_FIELD_NUMBER: _builtins.int
+    HAS_RIVAL_FIELD_NUMBER: _builtins.int
     auth_revision: _builtins.int
     is_auth_enabled: _builtins.bool
     has_follower: _builtins.bool
@@ -397,6 +400,7 @@ class FollowStatusResponse(_message.Message):
     """Otherwise `lag_s` may be only the member's uptime, and the true lag longer."""
     has_level_2: _builtins.bool
     spares_probes: _builtins.bool
+    has_rival: _builtins.bool
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
@@ -415,10 +419,11 @@ class FollowStatusResponse(_message.Message):
         is_lag_known: _builtins.bool = ...,
         has_level_2: _builtins.bool = ...,
         spares_probes: _builtins.bool = ...,
+        has_rival: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_revision", b"auth_revision", "has_follower", b"has_follower", "has_level_2", b"has_level_2", "header", b"header", "is_auth_enabled", b"is_auth_enabled", "is_lag_known", b"is_lag_known", "lag_s", b"lag_s", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_revision", b"auth_revision", "has_follower", b"has_follower", "has_level_2", b"has_level_2", "has_rival", b"has_rival", "header", b"header", "is_auth_enabled", b"is_auth_enabled", "is_lag_known", b"is_lag_known", "lag_s", b"lag_s", "problem", b"problem", "source_revision", b"source_revision", "spares_probes", b"spares_probes", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

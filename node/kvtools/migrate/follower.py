@@ -195,7 +195,7 @@ class Follower:
 
     async def _attempt(self, proof: Proof) -> None:
         source, passing = proof.source, self._passing
-        steps, state = await self._attach(source)
+        steps, state = await self._attach(proof)
         if state.fence_id not in (0, state.switch_id):
             await lift_fence(source, steps, state.fence_id, self._raised)
         await control.finish_refill(self._target, state)
@@ -207,11 +207,13 @@ class Follower:
             passing.problem = "the follower is comparing the source's history with the copy"
             self._relays.report()
         await proof.prepare(steps, await self._status())
+        if steps.attempt > control.UNCHECKED:
+            return  # the next attempt tells the cluster that its copy is proven
         passing.source, passing.source_id = source, state.source_id
         await self._follow(proof, steps)
 
-    async def _attach(self, source: Client) -> tuple[Steps, FollowState]:
-        status = await self._status()
+    async def _attach(self, proof: Proof) -> tuple[Steps, FollowState]:
+        source, status = proof.source, await self._status()
         await prefer_voter(self._target)
         header = await current(source)
         if (header.cluster_id, header.revision) == (status.header.cluster_id, 1):
@@ -220,7 +222,7 @@ class Follower:
             source_id=header.cluster_id,
             source=",".join(self._source.endpoints),
             follower=self._id,
-            attempt=control.new_id(),
+            attempt=proof.new_attempt(status),
             passes_on=self._passes_on,
         )
         attach = FollowRequest(step=FollowRequest.ATTACH, attach=wanted, revision=self._replaces_at)

@@ -49,6 +49,12 @@ class Proof:
         #: Whether the source has compacted the revision that the copy needs next.
         self.needs_refill = False
 
+    def new_attempt(self, status: FollowStatusResponse) -> int:
+        """Return an ID for the next attempt, which also tells whether the copy may mix two histories."""
+        resumes = status.state.phase == FollowState.FILLING and not status.has_level_2
+        is_unchecked = resumes or (status.state.attempt > control.UNCHECKED and not self.is_proven)
+        return control.new_id() + (control.UNCHECKED if is_unchecked else 0)
+
     async def prepare(self, steps: Steps, status: FollowStatusResponse) -> None:
         """Prove the source's history, and refill the copy if the stream of changes can't continue it.
 
@@ -106,7 +112,7 @@ class Proof:
     async def _replace(self, steps: Steps, status: FollowStatusResponse, found: Break) -> None:
         """Follow an unproven source if a person has said so, and no revision would get a second meaning."""
         revision = status.header.revision
-        if self._is_unchecked or status.state.is_unchecked:
+        if self._is_unchecked or status.state.is_unchecked or steps.attempt > control.UNCHECKED:
             await steps.send(FollowRequest(step=FollowRequest.FILL))  # refuses clients and switches again
             raise OtherSourceError(f"{found.text}.  The fill was unfinished, so the copy can't be used")
         is_possible = found.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)

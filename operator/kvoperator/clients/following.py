@@ -68,6 +68,7 @@ class _Following:
             is_lag_known=control.is_lag_known(found),
             synced_ms=state.synced_ms,
             spares_probes=found.spares_probes,
+            has_rival=found.has_rival,
             has_verdict=control.has_verdict(state),
             staged_steps=state.staged_steps,
             fence_id=state.fence_id,

@@ -91,6 +91,7 @@ class FollowReport:
     is_lag_known: bool = True
     synced_ms: int = 0
     spares_probes: bool = False
+    has_rival: bool = False
     has_verdict: bool = False
     staged_steps: int = 0
     fence_id: int = 0

@@ -171,5 +171,6 @@ def _consequence(cluster: Cluster, *, force: bool) -> str:
             f"gone on since. {_age_of(follow)} Make sure that the source accepts no more writes."
         )
     if follow.get("phase") == Phase.STOPPED:
-        raise CommandFailedError(f"the standby has stopped: {state}. To promote it as it is, add --force")
+        advice = "If no other cluster has taken over, add --force to promote it as it is"
+        raise CommandFailedError(f"the standby has stopped: {state}. {advice}")
     return f"this takes over from {source} for good. The source then refuses all writes. Status: {state}."

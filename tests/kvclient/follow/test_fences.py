@@ -87,6 +87,10 @@ async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
         await eventually(has_settled, "the late switch is refused")
         with pytest.raises(FollowError, match="both would take writes"):
             await control.force_switch(late)
+        if kind == "kvnode":  # it takes seconds
+            with pytest.raises(FollowError, match="can't switch") as refusal:
+                await control.switch(late)
+            assert "--force" not in str(refusal.value)
     with pytest.raises(KvClientError, match=r"was switched to|corrupt cluster"):
         await source.put("key", "late")
 

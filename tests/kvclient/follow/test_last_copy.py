@@ -138,10 +138,11 @@ async def test_an_interrupted_refill_leaves_a_whole_copy(
     assert (state.phase, state.staged_steps, await keys_of(target)) == (FollowState.SWITCHED, 0, left)
 
 
+@pytest.mark.parametrize("level", ["1", "2"])
 async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
-    start: Start, connect: Connect
+    start: Start, connect: Connect, level: str
 ) -> None:
-    old, first, second = start("etcd"), start(), start()
+    old, first, second = start("etcd"), start(max_feature_level=level), start(max_feature_level=level)
     source = connect(old)
     await write_and_compact(source, "a", "b", value=bytes(300_000))
     for new in (first, second):

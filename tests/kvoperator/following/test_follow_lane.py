@@ -130,6 +130,25 @@ async def test_without_promote_only_the_operators_own_request_is_withdrawn(is_ow
     assert shown(world) == ("AllGood", "Following" if is_own else "Promoted")
 
 
+async def test_force_beside_a_rival_stays_refused_when_the_source_is_gone() -> None:
+    world = await following()
+    follower = world.follower
+    follower.is_source_up, follower.state = False, replace(follower.state, has_rival=True)
+    follower.change(world, promote="Switch")
+    await run(world, 12)
+    assert (shown(world)[0], "Force" in message(world)) == ("FollowInterrupted", False)
+    follower.change(world, promote="Force")
+    await run(world)
+    follower.state = replace(follower.state, has_rival=False)
+    world.restart_operator()
+    await run(world)
+    assert shown(world) == ("SwitchRefused", "Stopped")
+    for promote in (None, "Force"):
+        follower.change(world, promote=promote)
+    await run(world)
+    assert shown(world) == ("AllGood", "Promoted")
+
+
 async def test_a_source_that_is_gone_needs_force() -> None:
     world = await following({"passOn": False})
     assert "--no-pass-on" in container(world)["args"]

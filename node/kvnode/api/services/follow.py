@@ -69,6 +69,7 @@ class FollowService:
             response.source_revision, response.lag_s = relay.source_revision, relay.lag_s
             response.is_lag_known = bool(relay.synced_ms or response.state.synced_ms)
             response.spares_probes = (link := relay.link) is not None and link.spares_probes
+            response.has_rival = link is not None and link.has_rival
         elif applier.following.state.phase == FollowState.NONE:
             response.problem = self._member.passing.relay.reported_problem
         return response

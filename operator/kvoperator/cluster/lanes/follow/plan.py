@@ -21,6 +21,7 @@ __all__ = [
     "Found",
     "WithdrawSwitch",
     "changes",
+    "is_force_refused",
     "is_own",
     "is_promoted",
     "is_refused",
@@ -98,6 +99,14 @@ def is_refused(context: Context, report: FollowReport) -> bool:
     return before.get("switchGeneration") == generation
 
 
+def is_force_refused(context: Context, report: FollowReport) -> bool:
+    """Whether this generation of the spec has met a rival, which still runs when the source is gone."""
+    follow, generation = context.spec.follow, context.observed.generation
+    if follow is None or follow.promote is not Promotion.FORCE:
+        return False
+    return report.has_rival or status_before(context).get("switchGeneration") == generation
+
+
 def changes(context: Context, found: Found) -> Iterator[Change[Action]]:
     """The most urgent first."""
     follow, report, workload = context.spec.follow, found.report, found.workload
@@ -131,7 +140,7 @@ def _may_start(context: Context, follow: FollowSpec, found: Found) -> bool:
 
 def _of_switch(context: Context, follow: FollowSpec, report: FollowReport) -> Iterator[Change[Action]]:
     action: Action
-    if not report.has_whole_copy:
+    if not report.has_whole_copy or is_force_refused(context, report):
         return
     if follow.promote is Promotion.FORCE:
         action, description = ForceSwitch(), "promoting the cluster by force"

@@ -9,6 +9,7 @@ from kvoperator.clients.pod_state import PodState
 from kvoperator.cluster.lanes.follow.plan import (
     MAX_LAG_S,
     Found,
+    is_force_refused,
     is_own,
     is_refused,
     is_too_early,
@@ -140,6 +141,8 @@ def _figures(context: Context, report: FollowReport) -> dict[str, Any]:
         # A request clears the last refusal. So the next one answers this generation of the spec.
         generation = before.get("switchGeneration") if report.refusal else context.observed.generation
         figures |= {"switchGeneration": generation} if generation else {}
+    elif is_force_refused(context, report):
+        figures["switchGeneration"] = context.observed.generation
     return figures
 
 
@@ -215,14 +218,26 @@ def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
         return _Verdict(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message)
     is_filled = report.has_whole_copy
     if is_filled and follow.promote is Promotion.FORCE:
-        return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
+        return _forcing(context, report)
     if trouble := _trouble(context, found, report):
         if report.fence_id:
             stopped = "the source may be stopped, so nobody takes writes until the follower goes on"
             trouble = _Verdict(Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {trouble.message}")
         is_asked = is_filled and follow.promote is not None and trouble.reason is not Reason.PENDING
-        return trouble._replace(message=trouble.message.rstrip(".") + _USE_FORCE) if is_asked else trouble
+        may_force = is_asked and not report.has_rival
+        return trouble._replace(message=trouble.message.rstrip(".") + _USE_FORCE) if may_force else trouble
     return _healthy(context, follow, report)
+
+
+def _forcing(context: Context, report: FollowReport) -> _Verdict:
+    if not is_force_refused(context, report):
+        return _Verdict(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
+    message = (
+        "the promotion was refused: another cluster has stopped the source to take over, so both would take "
+        "writes. Remove spec.follow.promote, or any change of the spec tries again. If that cluster is gone "
+        "for good, lift the source's fence or shut the source down first"
+    )
+    return _Verdict(Phase.STOPPED, Reason.SWITCH_REFUSED, message)
 
 
 def _promoted(report: FollowReport, sync_time: str) -> str:
