@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
+from kvclient.pinned import pinned
 from kvnode.pb import rpc_pb2
 from kvnode.server.errors import ExitCode
 from kvnode.storage.data_dir import DataDirectory
@@ -14,6 +15,7 @@ from kvnode.storage.keyspace import revision_key
 from kvnode.storage.seal import FIRST_REVISION, read_seal, seal_record
 from kvtest.processes import ClusterProcesses
 from kvtest.workload import eventually
+from kvtools.migrate.fence import Fence
 
 MakeCluster = Callable[..., ClusterProcesses]
 
@@ -65,6 +67,31 @@ async def test_the_leader_raises_the_alarm_for_the_member_whose_data_differ(
         assert await asyncio.to_thread(follower.wait_exit) == ExitCode.DAMAGED
         await client.put("k", "the others go on")
         assert (await client.get("k")) is not None
+
+
+async def test_an_undone_switch_leaves_its_alarm_if_the_members_differ(cluster: MakeCluster) -> None:
+    pair = cluster(2, election_timeout="3000", max_feature_level="1")
+    async with Client(pair.endpoints, timeout_s=30.0, dial_timeout_s=30.0) as client:
+        fence = Fence(client, 7)
+        await fence.put_up("elsewhere")
+        await fence.lift()
+        await client.put("k", "right")
+        follower = (await asyncio.to_thread(pair.followers))[0]
+        async with Client(follower.client_url, timeout_s=30.0, dial_timeout_s=30.0) as one:
+            assert await one.get("k")
+        await asyncio.to_thread(follower.terminate)
+        spoil(follower.data_dir)
+        await asyncio.to_thread(follower.start)
+        await asyncio.to_thread(follower.wait_serving)
+    async with (
+        Client(pair.endpoints, timeout_s=30.0, dial_timeout_s=30.0) as client,
+        pinned(client) as source,
+    ):
+        fence = Fence(source, 8)
+        await fence.put_up("elsewhere")
+        assert await fence.is_up()
+        await fence.lift()
+        assert "has a CORRUPT alarm" in await fence.obstacle()
 
 
 def diverge(directory: Path) -> None:
