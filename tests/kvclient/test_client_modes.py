@@ -207,3 +207,20 @@ async def test_a_call_that_only_asyncio_has_is_never_dropped(kv: Client, client:
         with pytest.raises(TypeError, match="only for asyncio"):
             _ = call()
     await client.lease.revoke(lease_id)
+
+
+async def test_a_stored_result_is_not_true_and_warns_unless_it_is_awaited(kv: Client, space: str) -> None:
+    with pytest.warns(DeprecationWarning, match="awaiting"):
+        await kv.put(space, "v")
+    stored = {"swap": kv.compare_and_swap(space, "wrong", "w"), "put": kv.put(space, "v")}
+    with pytest.raises(TypeError, match=r"compare_and_swap\(\) must be awaited"):
+        bool(stored["swap"])
+    with pytest.warns(RuntimeWarning, match="compare_and_swap.* was never awaited"):
+        del stored["swap"]
+    assert inspect.iscoroutine(stored["put"])
+    task = asyncio.create_task(stored["put"])
+    assert "put" in repr(task)
+    await task
+    await awaits_if_possible(lambda: kv.put(space, "v"))
+    assert (await kv.get(space)).version == 3
+    await kv.close()

@@ -12,13 +12,14 @@ import sys
 import warnings
 from collections.abc import Callable, Iterable
 from functools import partial, wraps
-from inspect import isasyncgenfunction, iscoroutinefunction
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction
 from types import FrameType
 from typing import Any, Self
 
 from kvclient import client as asynchronous
 from kvclient import sync
 from kvclient._compat.awaiting import awaits_result, drops_result
+from kvclient._compat.pending import Pending
 from kvclient.connection import ConnectionOptions
 from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.environment import FollowedSecret
@@ -34,8 +35,9 @@ def _either(synchronous: Callable[..., Any]) -> Any:
 
     @wraps(synchronous)
     def method(self: "Client", *args: Any, **options: Any) -> Any:
-        if self._serves_async(sys._getframe(1), synchronous.__name__):
-            return getattr(self._aio, synchronous.__name__)(*args, **options)
+        if self._serves_async(caller := sys._getframe(1), synchronous.__name__):
+            result = getattr(self._aio, synchronous.__name__)(*args, **options)
+            return Pending(result) if iscoroutine(result) and not awaits_result(caller) else result
         return synchronous(self, *args, **options)
 
     return method
