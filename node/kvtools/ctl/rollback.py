@@ -146,8 +146,8 @@ def undelete(
     print_result(
         text, revision=past.revision, keys=job.counts.total(), put_back=job.writes, dry_run=not applies
     )
-    if refused := job.counts[Outcome.REFUSED]:
-        raise CommandFailedError(f"the cluster has refused {refused} of the keys")
+    refused = job.counts[Outcome.REFUSED]
+    _fail_for(job, [f"the cluster has refused {refused} of the keys"] if refused else [])
 
 
 def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
@@ -191,6 +191,11 @@ def _report(job: Job, revision: int, *, is_dry_run: bool) -> None:
         problems.append(
             f"the rollback is incomplete: see the keys shown as changed, refused or lease-ended ({left})"
         )
+    _fail_for(job, problems)
+
+
+def _fail_for(job: Job, problems: list[str]) -> None:
+    """Fail if there are problems, or if the job may have undone somebody's deletion."""
     if job.is_in_doubt:
         problems.append(
             f"the changes after revision {job.seen_revision} were compacted or can't be watched, so keys that"

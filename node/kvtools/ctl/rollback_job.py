@@ -19,10 +19,11 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Point
 from kvtools.backup.generations import check_cluster
 from kvtools.backup.rollback.plan import WRITES, Mode, Outcome, Step, plan
-from kvtools.backup.rollback.rounds import ReplacedError, Rounds, status_of
+from kvtools.backup.rollback.rounds import Rounds, status_of
 from kvtools.backup.rollback.sources import Past, Version, from_archive, from_history
 from kvtools.backup.rollback.spool import Spool, batched
 from kvtools.changes.continuity import Break, Cause
+from kvtools.ctl.rollback_link import Link
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
 
@@ -36,11 +37,13 @@ class Job(ExitStack):
         super().__init__()
         self._prefix, self._mode, self._scratch = as_bytes(prefix), mode, scratch
         self._shows_values = shows_values
-        self._start = session().run(lambda client: status_of(client, self._prefix))
-        self._versions = self.enter_context(Spool[Version](scratch))
-        self._steps = self.enter_context(Spool[Step](scratch))
+        with ExitStack() as opened:
+            self._versions = opened.enter_context(Spool[Version](scratch))
+            self._steps = opened.enter_context(Spool[Step](scratch))
+            self._link = Link(self._prefix, opened)
+            self.push(opened.pop_all())
         #: Changes after this revision are never overwritten.
-        self.seen_revision = self._start.header.revision
+        self.seen_revision = self._link.start.header.revision
         #: The planned outcomes; after `write`, the real ones.
         self.counts = Counter[Outcome]()
         self.removed_with_lease = self.with_newer_value = 0
@@ -56,7 +59,7 @@ class Job(ExitStack):
             past = from_archive(
                 archive, point, self._prefix, self._versions, scratch=self._scratch, on_progress=report
             )
-        if found := session().run(lambda client: _check_history(client, archive, past)):
+        if found := self._link.run(lambda client: _check_history(client, archive, past)):
             problem = f"{archive.store} is not proven to be a backup of this cluster: {found.text}"
             if not allows_other_history:
                 raise CommandFailedError(f"{problem}. Check --endpoints, or add --allow-other-history")
@@ -69,7 +72,7 @@ class Job(ExitStack):
             return await from_history(client, revision, self._prefix, self._versions)
 
         try:
-            return session().run(read)
+            return self._link.run(read)
         except CompactedError:
             problem = f"the cluster has compacted {point}. If you have a backup, add --archive"
         except FutureRevisionError:
@@ -86,12 +89,10 @@ class Job(ExitStack):
             async with aclosing(batches):
                 async for steps in batches:
                     self._record(steps)
-            await status_of(client, self._prefix, self._start)
+            await status_of(client, self._prefix, self._link.start)
 
         try:
-            session().run(work)
-        except ReplacedError as error:
-            raise CommandFailedError(str(error)) from None
+            self._link.run(work)
         except CompactedError:
             raise CommandFailedError(
                 f"revision {self.seen_revision} was compacted before all keys were compared with it."
@@ -106,7 +107,7 @@ class Job(ExitStack):
         """Print what happens to each key.  If the plan ``was_shown``, print only where it fails."""
 
         async def work(client: Client) -> None:
-            rounds = Rounds(self._prefix, self._start, self.seen_revision)
+            rounds = Rounds(self._prefix, self._link.start, self.seen_revision)
             wanted = WRITES if was_shown else set(Outcome)
             for outcome in wanted:
                 del self.counts[outcome]
@@ -117,10 +118,7 @@ class Job(ExitStack):
                     self._print(step for step in steps if not (was_shown and step.outcome in WRITES))
             self.is_in_doubt = rounds.deletions.has_gap and self.counts[Outcome.MISSING] > 0
 
-        try:
-            session().run(work)
-        except ReplacedError as error:
-            raise CommandFailedError(str(error)) from None
+        self._link.run(work)
 
     def _count(self, steps: list[Step]) -> None:
         self.counts.update(step.outcome for step in steps)

@@ -27,6 +27,7 @@ from kvtools.backup.rollback.spool import Spool
 from kvtools.backup.rollback.writer import write_batch
 from kvtools.backup.undelete import put_back
 from kvtools.ctl.app import run
+from kvtools.ctl.rollback_job import Job
 
 
 class Site(Client):
@@ -291,6 +292,41 @@ def test_without_a_history_id_a_later_revision_is_the_proof(tmp_path: Path) -> N
         assert site.kvctl("compaction", 3).code == 0
         done = site.kvctl("backup", "undelete", tmp_path / "archive", "k", "--revision=2", "--apply")
         assert site.contents("") == {"k": "v"}, done
+
+
+def test_without_a_history_id_a_new_connection_is_another_history(tmp_path: Path, capsys) -> None:
+    with ClusterProcesses(tmp_path, flags={"max-feature-level": "1"}) as cluster, Site(cluster) as site:
+        (member,) = cluster
+
+        def recreate() -> None:
+            member.kill()
+            member.wipe()
+            member.restart()
+            assert [site.kvctl("put", "k", "theirs").code for _ in range(2)] == [0, 0]
+
+        site.put("k", "old")
+        site.put("k", "new")
+        assert site.roll_back("k", 2, before_answer=recreate) == 1
+        assert "restored or replaced meanwhile" in capsys.readouterr().err
+        assert site.kvctl("get", "k").text == "k\ntheirs\n"
+
+
+def test_undelete_says_that_a_compaction_may_hide_a_deletion(tmp_path: Path, monkeypatch) -> None:
+    write = Job.write
+
+    def write_late(job: Job, *, was_shown: bool) -> None:
+        site.put("k", "theirs")
+        site.delete("k")
+        site.kvctl("compaction", site.put("elsewhere", ""))
+        write(job, was_shown=was_shown)
+
+    monkeypatch.setattr(Job, "write", write_late)
+    with started(tmp_path / "data") as site:
+        site.put("k", "old")
+        site.kvctl("backup", "run", tmp_path / "archive")
+        site.delete("k")
+        done = site.kvctl("backup", "undelete", tmp_path / "archive", "k", "--apply")
+    assert (done.code, "may be back" in done.error_text) == (1, True), done
 
 
 def test_an_archive_of_another_history_is_refused(tmp_path: Path) -> None:

@@ -1,12 +1,12 @@
 """Writes a plan in rounds, and checks after each what its transactions' comparisons can't see.
 
 A round runs on one connection.  After a failure it is repeated on another, if the cluster there still has
-the earlier rounds.
+the earlier rounds.  Where nothing could prove that, the whole run has only one connection.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from itertools import chain, islice
 from typing import Final
 
@@ -24,7 +24,7 @@ from kvtools.backup.rollback.spool import batched
 from kvtools.backup.rollback.writer import write, write_batch
 from kvtools.changes.errors import BackupError
 
-__all__ = ["ReplacedError", "Rounds", "status_of"]
+__all__ = ["ReplacedError", "Rounds", "can_reconnect", "is_transient", "status_of"]
 
 _ROUND_BATCHES: Final = 32
 #: Enough for an election, or for a member's restart.
@@ -51,6 +51,12 @@ async def status_of(
     return status
 
 
+def can_reconnect(status: HistoryStatusResponse) -> bool:
+    """Return whether a new connection can prove that it leads to the same history."""
+    lineage = status.lineage
+    return bool(lineage.id and (lineage.revision <= 1 or position_of(lineage).term_id))
+
+
 class Rounds:
     """Writes to the cluster that had ``status``.  Keys that others delete after ``revision`` stay deleted."""
 
@@ -59,20 +65,25 @@ class Rounds:
         self.deletions = Deletions(prefix, revision)
 
     async def write(self, client: Client, steps: Iterable[Step]) -> AsyncGenerator[list[Step], None]:
-        """Yield the steps, which must be in key order, with their real outcomes."""
+        """Yield the steps, which must be in key order, with their real outcomes.
+
+        Unless `can_reconnect`, the client must be the pinned one that has read the status.
+        """
+        reconnects = can_reconnect(self._status)
         batches = batched(steps, Step.size_bytes)
         rounds = iter(lambda: list(chain.from_iterable(islice(batches, _ROUND_BATCHES))), [])
         pending, failures = next(rounds, None), 0
         while pending:
             try:
-                async with pinned(client) as one, self.deletions.watching():
+                connection = pinned(client) if reconnects else nullcontext(client)
+                async with connection as one, self.deletions.watching():
                     await self._catch_up(one)
                     while pending:
                         yield await self._write_round(one, pending)
                         pending, failures = next(rounds, None), 0
             except KvClientError as error:
                 failures += 1
-                if failures > _RETRIES or not _is_transient(error):
+                if failures > _RETRIES or not (reconnects and is_transient(error)):
                     raise
                 await asyncio.sleep(_RETRY_S)
 
@@ -105,13 +116,17 @@ async def _settle(client: Client, step: Step, deleted: int, written: int) -> Ste
     return step._replace(outcome=Outcome.CHANGED)
 
 
-def _is_transient(error: KvClientError) -> bool:
+def is_transient(error: KvClientError) -> bool:
     is_silent = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
     return is_silent or error.is_maybe_applied or isinstance(error, ConnectionLostError)
 
 
 def _continues(now: HistoryStatusResponse, start: HistoryStatusResponse) -> bool:
     """In another history, a key may have the same mod revision and another value."""
-    if start.lineage.id:  # UNKNOWN: the history is the same, and has no term for that revision.
-        return ancestry(position_of(start.lineage), now.lineage) in (Ancestry.ANCESTOR, Ancestry.UNKNOWN)
+    if start.lineage.id:
+        position = position_of(start.lineage)
+        return ancestry(position, now.lineage) is (
+            Ancestry.ANCESTOR if position.term_id else Ancestry.UNKNOWN
+        )
+    # The connection is the same, but it may end at a proxy.
     return now.header.cluster_id == start.header.cluster_id and now.header.revision >= start.header.revision
