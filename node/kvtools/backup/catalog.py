@@ -17,7 +17,8 @@ from kvtools.backup.names import (
     parse_snapshot,
 )
 from kvtools.backup.notes import Claim, Hole, Note, Origin, parse_note
-from kvtools.backup.window import HoleError, Point, Window, time_text
+from kvtools.backup.refusal import refusal
+from kvtools.backup.window import Point, Window, time_text
 from kvtools.changes.errors import BackupError, ForeignArchiveError
 from kvtools.stores import Entry
 
@@ -37,14 +38,6 @@ class _Run(NamedTuple):
     last_time_ms: int
     problem: str = ""
     lacks_files: bool = False
-
-
-class _End(NamedTuple):
-    """The first or the last point of a window."""
-
-    revision: int
-    time_ms: int
-    problem: str = ""
 
 
 class Catalog:
@@ -202,7 +195,7 @@ class Catalog:
             if window.has(point) and not (point.is_latest and is_short):
                 return window
             tried.append(window)
-        raise _refusal(point, tried, latest)
+        raise refusal(point, tried, latest)
 
     def _starts(self) -> list[int]:
         """Return for each snapshot the index of the first segment that may have changes which it lacks."""
@@ -288,30 +281,3 @@ def _strays(segments: Segments, claims: list[Claim]) -> list[int]:
         for index, each in rivals[number].items()
         if each != winner
     )
-
-
-def _refusal(point: Point, windows: list[Window], latest: int) -> BackupError:
-    ends = [_End(each.last_revision, each.last_time_ms, each.problem) for each in windows]
-    ends += [_End(each.snapshot.revision, each.first_time_ms) for each in windows]
-    if not ends:
-        return BackupError(f"cannot restore {point}, nor any other point")
-    for window in windows:
-        if point.time_ms is not None and (hole := window.hole_at(point.time_ms)):
-            return HoleError(point, hole)
-
-    def distance(end: _End) -> int:
-        if point.time_ms is not None:
-            return end.time_ms - point.time_ms
-        return end.revision - (point.revision or latest)
-
-    ends.sort(key=lambda end: abs(distance(end)))
-    nearest = ends[0]
-    text = (
-        f"cannot restore {point}: {nearest.problem or 'it is outside of what the archive covers'};"
-        f" the nearest point that can be restored is revision {nearest.revision}"
-        f" at {time_text(nearest.time_ms)}"
-    )
-    if other := next((end for end in ends if distance(end) * distance(nearest) < 0), None):
-        side = "after" if distance(other) > 0 else "before"
-        text += f", and the nearest {side} it is revision {other.revision} at {time_text(other.time_ms)}"
-    return BackupError(text)

@@ -40,6 +40,8 @@ class Cut:
         self._later_polls: list[_Poll] = []
         #: Whether the change that `settle_users` couldn't place may have taken somebody's access away.
         self.may_revive_access = False
+        #: Whether a damaged file after the point has hidden the next polls.
+        self.has_met_damage = False
 
     def changes(self) -> Iterator[Change]:
         """Yield the changes up to the point.  Raises DamagedFileError and HoleError."""
@@ -88,6 +90,11 @@ class Cut:
         is_unpolled = not self._later_polls and self._progress.revision < replay.revision
         return self._progress if is_unpolled and auth_state(replay.users) != auth_state({}) else None
 
+    def users_known_until(self) -> int | None:
+        """Return the time of the last poll or of the snapshot, unless one is at the point or after it."""
+        known_ms = max(self._progress.time_ms, self._window.first_time_ms)
+        return None if self._later_polls or self._point.time_ms == known_ms else known_ms
+
     def is_just_before_writes(self, replay: Replay) -> bool:
         return any(poll.progress.revision > replay.revision for poll in self._later_polls)
 
@@ -120,6 +127,7 @@ class Cut:
         except DamagedFileError:
             if not self._is_past:
                 raise
+            self.has_met_damage = True
 
     def _look_ahead(self, first: Change, rest: Iterator[Change]) -> None:
         is_unclaimed, users, has_restarted = self._is_unclaimed, None, False

@@ -19,9 +19,7 @@ from kvnode.storage.errors import SnapshotError
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Point, Window, time_text
 from kvtools.backup.cut import Cut
-from kvtools.backup.notes import Hole, Origin
-from kvtools.backup.users import MAX_DOUBT_MS
-from kvtools.backup.window import HoleError
+from kvtools.backup.doubts import refuse_lost_users, report_inexact_time, settle_users
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import read_ahead
 from kvtools.offline import SnapshotFileError, restore_snapshot
@@ -137,9 +135,11 @@ def replayed(
             cut = Cut(files, window, point, catalog.unclaimed)
             with replay_of(files, window, cut, scratch, on_progress) as replay:
                 if needs_users:
-                    _settle_users(point, cut, replay)
+                    if damaged or window.lacks_files or cut.has_met_damage:
+                        refuse_lost_users(files, catalog, window, point, cut, replay)
+                    settle_users(point, cut, replay)
                 if point.time_ms is not None and cut.is_just_before_writes(replay):
-                    _report_inexact_time(point, catalog, replay.revision)
+                    report_inexact_time(point, catalog, replay.revision)
                 result = use(replay, window)
         except DamagedFileError as error:
             # Retention may have replaced the snapshot meanwhile.
@@ -180,42 +180,6 @@ def replay_of(
 
         pieces = read_ahead(files.snapshot(window.snapshot, on_progress))
         yield Replay(files.store.url(window.snapshot.name), pieces, changes, origin=window.snapshot.name)
-
-
-def _report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
-    if not any(each.history_id and each.revision <= revision for each in catalog.notes(Origin)):
-        logger.warning(
-            "the cluster recorded no times, so the last few seconds before %s may be missing", point
-        )
-
-
-def _settle_users(point: Point, cut: Cut, replay: Replay) -> None:
-    if doubt := cut.settle_users(replay):
-        _report_unknown_users(point, doubt, replay.revision, may_revive_access=cut.may_revive_access)
-    elif poll := cut.last_poll_before_end(replay):
-        text = "users and roles were last read at %s, at revision %d; later changes are missing"
-        logger.warning(text, time_text(poll.time_ms), poll.revision)
-
-
-def _report_unknown_users(point: Point, period: Hole, revision: int, *, may_revive_access: bool) -> None:
-    if point.time_ms is not None and period.to_ms - period.from_ms > MAX_DOUBT_MS:
-        reason = (
-            f"the users of that time were not archived (revision {revision} has its keys, with earlier users)"
-        )
-        raise HoleError(point, period, reason)
-    if may_revive_access and not point.allows_earlier_users:
-        raise BackupError(
-            f"cannot restore {point}: its users are unknown, and the earlier ones may have access that was"
-            f" withdrawn. Restore {time_text(period.from_ms)} or {time_text(period.to_ms)},"
-            " or use `kvctl backup restore --allow-earlier-users`"
-        )
-    logger.warning(
-        "users or roles changed between %s and %s, and those of %s are unknown; it gets the earlier ones,"
-        " so check them before clients connect",
-        time_text(period.from_ms),
-        time_text(period.to_ms),
-        point,
-    )
 
 
 def _write_file(pieces: Iterable[bytes], path: Path) -> None:

@@ -1,6 +1,7 @@
 """A point has the keys and the users that the cluster had then, however late the archiver read them."""
 
 import json
+import re
 import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -134,7 +135,7 @@ async def test_the_last_revision_lacks_a_user_who_was_deleted_after_it(
 async def test_users_that_changed_in_an_outage_are_placed_or_reported(
     client: Client, archive: Archive, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("restoring", "timing"):
+    for module in ("doubts", "timing"):
         monkeypatch.setattr(f"kvtools.backup.{module}.MAX_DOUBT_MS", 500)
     await Archiver(client, archive, Settings()).run_once()
     before, first = await put(client), await put(client)
@@ -195,3 +196,29 @@ async def test_a_restore_from_an_older_snapshot_of_the_revision_warns_of_its_use
     archive.store.delete(archive.manifest(newer).file)
     assert restored(archive, Point()) == newer.revision
     assert f"users, roles or leases after {time_text(older.time_ms)} are missing" in caplog.text
+
+
+@pytest.mark.parametrize("harm", ["snapshot", "damaged segment", "missing segment", "segment without notes"])
+async def test_a_lost_file_brings_no_deleted_user_back(
+    client: Client, archive: Archive, tmp_path: Path, harm: str
+) -> None:
+    await client.auth.add_user("dismissed", None)
+    await catch_up(client, archive)
+    revision = await put(client)
+    await catch_up(client, archive)
+    await client.auth.delete_user("dismissed")
+    if harm == "snapshot":
+        lost = archive.manifest(await Archiver(client, archive, Settings()).run_once()).file
+    else:
+        count = len(archive.catalog().segments)
+        await catch_up(client, archive)
+        lost = archive.catalog().segments[count].name
+    archive.store.delete(lost) if "missing" in harm else archive.store.put(lost, b"damaged")
+    for path in list(tmp_path.glob("archive/*/notes/*")) if "notes" in harm else ():
+        path.unlink()
+    restore = ("backup", "restore", str(archive.store), f"--snapshot-file={tmp_path}/file")
+    done = call_kvctl([], *restore, f"--revision={revision}")
+    assert (done.code, (tmp_path / "file").exists()) == (1, False)
+    (advice,) = re.findall(r"Restore the time (\S+),", done.error_text)
+    for flags in ([f"--time={advice}"], [f"--revision={revision}", "--allow-earlier-users"]):
+        assert f"Restored revision {revision} " in call_kvctl([], *restore, *flags).text

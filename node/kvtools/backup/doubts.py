@@ -1,0 +1,101 @@
+"""Warns or refuses if the archive doesn't know all of a point.  All calls block."""
+
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+
+from kvnode.backup.changes import Kind, decode_records
+from kvnode.backup.replay import Replay, auth_state
+from kvnode.storage.errors import SnapshotError
+
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Catalog, Point, Segment, Window, time_text
+from kvtools.backup.cut import Cut
+from kvtools.backup.notes import Hole, Origin
+from kvtools.backup.users import MAX_DOUBT_MS, may_withdraw_access
+from kvtools.backup.window import HoleError
+from kvtools.changes.errors import BackupError, DamagedFileError
+from kvtools.changes.threads import map_ahead
+
+__all__ = ["refuse_lost_users", "report_inexact_time", "settle_users"]
+
+logger = logging.getLogger(__name__)
+
+
+def report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
+    if not any(each.history_id and each.revision <= revision for each in catalog.notes(Origin)):
+        logger.warning(
+            "the cluster recorded no times, so the last few seconds before %s may be missing", point
+        )
+
+
+def settle_users(point: Point, cut: Cut, replay: Replay) -> None:
+    if doubt := cut.settle_users(replay):
+        _report_unknown_users(point, doubt, replay.revision, may_revive_access=cut.may_revive_access)
+    elif poll := cut.last_poll_before_end(replay):
+        text = "users and roles were last read at %s, at revision %d; later changes are missing"
+        logger.warning(text, time_text(poll.time_ms), poll.revision)
+
+
+def refuse_lost_users(
+    files: Archive, catalog: Catalog, window: Window, point: Point, cut: Cut, replay: Replay
+) -> None:
+    """Refuse if a damaged or missing file may have had the point's users, and later ones differ."""
+    known_ms = cut.users_known_until()
+    if known_ms is None or point.allows_earlier_users:
+        return
+    users = replay.users
+    state = auth_state(users)
+    if any(each.auth_revision > state[0] for each in catalog.notes(Origin)) or any(
+        auth_state(later) > state and may_withdraw_access(users, later)
+        for later in _users_since(files, catalog, replay.revision)
+    ):
+        hole = window.hole_at(known_ms)
+        instead = time_text(min(hole.from_ms if hole else known_ms, window.last_time_ms))
+        raise _unknown_users(point, f"the time {instead}", " because a file is damaged or missing")
+
+
+def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[dict[bytes, bytes]]:
+    """Yield the users that can be read, up to the next snapshot.
+
+    Notes aren't enough: version 0.2.0 wrote none, and they don't show that authentication was turned on.
+    """
+
+    def users_in(segment: Segment) -> list[dict[bytes, bytes]]:
+        with suppress(DamagedFileError):
+            changes = files.changes(segment, files.stored_segment(segment))
+            return [decode_records(each.data) for each in changes if each.kind is Kind.USERS]
+        return []
+
+    for snapshot in (each for each in catalog.snapshots if each.revision >= revision):
+        with suppress(DamagedFileError, SnapshotError):
+            yield Replay(snapshot.name, files.snapshot(snapshot), tuple).users
+            if snapshot.revision > revision:
+                return
+    segments = (each for each in catalog.segments if each.last >= revision)
+    for found in map_ahead(users_in, segments, lambda segment: segment.size_bytes):
+        yield from found
+
+
+def _unknown_users(point: Point, instead: str, cause: str = "") -> BackupError:
+    return BackupError(
+        f"cannot restore {point}: its users are unknown{cause}, and the earlier ones may have access that was"
+        f" withdrawn. Restore {instead}, or use `kvctl backup restore --allow-earlier-users`"
+    )
+
+
+def _report_unknown_users(point: Point, period: Hole, revision: int, *, may_revive_access: bool) -> None:
+    if point.time_ms is not None and period.to_ms - period.from_ms > MAX_DOUBT_MS:
+        reason = (
+            f"the users of that time were not archived (revision {revision} has its keys, with earlier users)"
+        )
+        raise HoleError(point, period, reason)
+    if may_revive_access and not point.allows_earlier_users:
+        raise _unknown_users(point, f"{time_text(period.from_ms)} or {time_text(period.to_ms)}")
+    logger.warning(
+        "users or roles changed between %s and %s, and those of %s are unknown; it gets the earlier ones,"
+        " so check them before clients connect",
+        time_text(period.from_ms),
+        time_text(period.to_ms),
+        point,
+    )
