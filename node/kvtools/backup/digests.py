@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from kvnode.backup.replay import Replay
 from kvnode.mvcc.records import parse_record
-from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, split_revision_key
+from kvnode.storage.keyspace import LEASE_PREFIX, REVISION_PREFIX, is_seal_key, lease_key, split_revision_key
 
 from kvtools.backup.window import Window
 from kvtools.changes.continuity import digest_of
@@ -19,23 +19,35 @@ class Digests(NamedTuple):
     result: int
     #: The first replayed revision that doesn't follow from the keys before it, or 0.
     misfit: int
+    #: Whether the result has keys whose lease has ended.
+    has_orphans: bool
 
 
 def digests_of(replay: Replay, window: Window) -> Digests:
-    # Version and digest of each key.  As one number, they need a third of a tuple's memory.
+    # Create revision, version and digest of each key.  As one number, they need a third of a tuple's memory.
     live: dict[bytes, int] = {}
+    leases, orphans = set[bytes](), set[bytes]()
     total = of_snapshot = misfit = 0
     for db_key, record in replay.records():
+        if db_key.startswith(LEASE_PREFIX):
+            leases.add(db_key)
         if not db_key.startswith(REVISION_PREFIX) or is_seal_key(db_key):
             continue
         (revision, _, is_deletion), pair = split_revision_key(db_key), parse_record(record)
-        version, digest = divmod(live.pop(pair.key, 0), 1 << 64)
+        life, digest = divmod(live.pop(pair.key, 0), 1 << 64)
+        created, version = divmod(life, 1 << 64)
         total -= digest
-        if not is_deletion:
+        orphans.discard(pair.key)
+        if is_deletion:
+            fits = version > 0
+        else:
+            fits = (pair.create_revision, pair.version) == (created or revision, version + 1)
             total += (digest := digest_of(pair))
-            live[pair.key] = pair.version << 64 | digest
+            live[pair.key] = pair.create_revision << 128 | pair.version << 64 | digest
+            if pair.lease and lease_key(pair.lease % (1 << 64)) not in leases:
+                orphans.add(pair.key)
         if revision <= window.snapshot.revision:
             of_snapshot = total
-        elif not (version > 0 if is_deletion else pair.version == version + 1):
+        elif not fits:
             misfit = misfit or revision
-    return Digests(of_snapshot, total, misfit)
+    return Digests(of_snapshot, total, misfit, bool(orphans))

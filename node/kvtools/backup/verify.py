@@ -3,7 +3,7 @@
 import random
 import shutil
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -17,15 +17,14 @@ from kvnode.storage.errors import SnapshotError, StorageError
 
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Point, Segment, Snapshot, Window
-from kvtools.backup.cut import Cut
-from kvtools.backup.digests import Digests, digests_of
+from kvtools.backup.joins import check_history
 from kvtools.backup.names import digest_in
 from kvtools.backup.notes import Damage
-from kvtools.backup.restoring import replay_of, replayed
+from kvtools.backup.restoring import replayed
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import map_ahead
 from kvtools.offline import SnapshotFileError, hash_of
-from kvtools.stores import StoreError, WrongKeyError
+from kvtools.stores import StoreError
 
 __all__ = ["Proof", "prove", "remove_leftovers"]
 
@@ -54,6 +53,7 @@ def prove(
     scratch: Path | None = None,
     on_progress: Progress = None,
     since_ms: int | None = None,
+    on_unproven: Callable[[tuple[int, int]], None] | None = None,
 ) -> Proof:
     """Check the files, restore the latest state, and compare it with the cluster's last recorded hash.
 
@@ -62,6 +62,7 @@ def prove(
         scratch: A directory with room for twice the data.
         since_ms: For a routine proof, the time of the last one, or 0.  It reads only a sample of the files
             that are older than that and than the last two snapshots.
+        on_unproven: Gets the first and the last of each run of revisions that may be of another history.
     Raises:
         BackupError: The proof has failed.
         StoreError: The store can't be reached.
@@ -78,7 +79,7 @@ def prove(
         with suppress(StoreError):
             generation.put_note(catalog.segments.cluster_id, Damage(digest_in(name)))
     _report_damage(catalog, damaged)
-    _check_history(generation, recent, scratch)
+    unproven = check_history(generation, recent, scratch)
     with tempfile.TemporaryDirectory(prefix=_PREFIX, dir=scratch) as name:
         directory = Path(name)
 
@@ -112,6 +113,10 @@ def prove(
             f"at revision {proof.hash.revision} the restored data have the hash {value},"
             f" but the cluster had {proof.hash.value}"
         )
+    for first, last in unproven:
+        start = max(first, proof.hash.revision + 1) if first > catalog.snapshots[-1].revision else first
+        if on_unproven is not None and start <= last:
+            on_unproven((start, last))
     return proof
 
 
@@ -137,37 +142,6 @@ def _sample(catalog: Catalog, recent: Catalog) -> set[Snapshot | Segment]:
         *random.sample(segments, min(len(segments), _SAMPLED_SEGMENTS)),
         *(each for each in old if digest_in(each.name) in suspects),
     }
-
-
-def _check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> None:
-    """Check that the changes fit their snapshot, and lead to the keys of the next one."""
-    joined = f"{archive.store} joins two histories"
-    if len(catalog.history_ids) > 1:
-        raise BackupError(f"{joined}: {' and '.join(f'{each:016x}' for each in sorted(catalog.history_ids))}")
-    later_revision, later_digest = None, None
-    for window in catalog.windows() if catalog.segments else ():
-        revision = min(window.last_revision, later_revision or window.last_revision)
-        if found := _digests(archive, window, revision, scratch):
-            if found.misfit:
-                raise BackupError(f"{joined}: revision {found.misfit} doesn't fit the keys before it")
-            if revision == later_revision and later_digest not in (None, found.result):
-                raise BackupError(
-                    f"{joined}: the changes up to revision {revision} don't lead to its snapshot"
-                )
-        later_revision, later_digest = window.snapshot.revision, found.snapshot if found else None
-
-
-def _digests(archive: Archive, window: Window, revision: int, scratch: Path | None) -> Digests | None:
-    """Return None if the window has a former key, or retention has just deleted it."""
-    try:
-        with replay_of(archive, window, Cut(archive, window, Point(revision), 0), scratch) as replay:
-            return digests_of(replay, window)
-    except SnapshotError as error:
-        raise BackupError(str(error)) from error
-    except DamagedFileError as error:
-        if isinstance(error.__cause__, WrongKeyError) or not archive.store.exists(window.snapshot.name):
-            return None
-        raise
 
 
 def _damaged(archive: Archive, files: Iterable[Snapshot | Segment]) -> dict[str, str]:

@@ -167,13 +167,14 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
     from kvtools.changes.errors import BackupError
 
     catalogs = [archive.catalog_for(Point(generation=generation))] if generation else _generations(archive)
-    lines, total, has_failed = [], 0, False
+    lines, unproven, total, has_failed = [], [], 0, False
     for catalog in catalogs:
         label = f"Generation {catalog.generation}: " if catalogs[-1].generation > 1 else ""
+        runs: list[tuple[int, int]] = []
         try:
             with progress("snapshot") as report:
                 files, revision, found = prove(
-                    archive, catalog=catalog, scratch=scratch_dir, on_progress=report
+                    archive, catalog=catalog, scratch=scratch_dir, on_progress=report, on_unproven=runs.append
                 )
         except BackupError as error:
             lines.append(f"{label}{error}")
@@ -186,6 +187,14 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
             + ". The archive has no hash of the later revisions"
             * (found.revision < revision)
         )
+        for first, last in runs:
+            unproven.append(
+                {"generation": catalog.generation, "first_revision": first, "last_revision": last}
+            )
+            lines.append(
+                f"{label}Revisions {first} to {last} are unproven: version 0.2.0 archived them, and they may"
+                " be of another history if the cluster was recreated or got older disks"
+            )
     if has_failed:
         raise CommandFailedError("\n".join(lines))
     print_result(
@@ -194,6 +203,7 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
         revision=revision,
         hash=found.value,
         hash_revision=found.revision,
+        unproven=unproven,
         generation=catalog.generation,
     )
 

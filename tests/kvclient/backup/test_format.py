@@ -53,7 +53,7 @@ def test_each_revision_and_a_time_have_their_keys(archive: Archive) -> None:
 
 
 def test_the_latest_state_has_its_hash_leases_and_users(archive: Archive, tmp_path: Path) -> None:
-    assert prove(archive).hash == (7, 5, 2313883348)
+    assert prove(archive, on_unproven=lambda run: pytest.fail(f"unproven: {run}")).hash == (7, 5, 2313883348)
     restore_file(archive, Point(), tmp_path / "snapshot")
     with closing(DiskEngines().state(tmp_path / "state", create=True)) as engine:
         load(tmp_path / "snapshot", engine)

@@ -1,0 +1,97 @@
+"""Looks for two histories in one generation.  All calls block.
+
+Version 0.2.0 went on after a reconnect without a proof that the cluster was the same.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from kvnode.backup.changes import Change, Kind, decode_records
+from kvnode.backup.replay import Replay, auth_state
+from kvnode.storage.errors import SnapshotError
+
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Catalog, Point, Window
+from kvtools.backup.cut import Cut
+from kvtools.backup.digests import Digests, digests_of
+from kvtools.backup.restoring import replay_of
+from kvtools.changes.errors import BackupError, DamagedFileError
+from kvtools.stores import WrongKeyError
+
+__all__ = ["check_history"]
+
+
+def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> list[tuple[int, int]]:
+    """Check that the changes fit their snapshot, and lead to the keys of the next one.
+
+    Return the first and the last of each run of revisions that neither a snapshot nor a writer has proven.
+    """
+    if len(catalog.history_ids) > 1:
+        raise _joined(archive, " and ".join(f"{each:016x}" for each in sorted(catalog.history_ids)))
+    later_revision, later_digest, unproven = None, None, []
+    for window in catalog.windows() if catalog.segments else ():
+        revision = min(window.last_revision, later_revision or window.last_revision)
+        # A writer that makes a claim has compared the cluster with the changes since the last snapshot.
+        deciding = window.segments[:1] if revision == later_revision else window.segments[-1:]
+        is_unclaimed = any(each.number <= catalog.unclaimed for each in deciding)
+        has_next = revision == later_revision and later_digest is not None
+        found = _check_window(archive, window, revision, scratch, is_unproven=is_unclaimed and not has_next)
+        if found and has_next:
+            if later_digest != found.result:
+                raise _joined(archive, f"the changes up to revision {revision} don't lead to its snapshot")
+        elif is_unclaimed and revision > window.snapshot.revision:
+            unproven.append((window.snapshot.revision + 1, revision))
+        later_revision, later_digest = window.snapshot.revision, found.snapshot if found else None
+    return unproven[::-1]
+
+
+class _PolledCut(Cut):
+    """Remembers the revision and the auth revision of the last users, and counts polls."""
+
+    _users, _polls = (0, 0), 0
+    polls_since_leases = 0
+
+    def changes(self) -> Iterator[Change]:
+        for change in super().changes():
+            if change.kind is Kind.USERS:
+                found = change.revision, auth_state(decode_records(change.data))[0]
+                self._users, self._polls = max(self._users, found), 0
+            elif change.kind in (Kind.LEASES, Kind.ALL_LEASES):
+                self.polls_since_leases = 0
+            elif change.kind is Kind.PROGRESS:
+                self._polls += 1
+                self.polls_since_leases += 1
+            yield change
+
+    def went_back_at(self, replay: Replay) -> int:
+        """One poll may be older than the snapshot, or than another writer's.  The next would correct it."""
+        revision, auth_revision = self._users
+        return revision if self._polls > 1 and auth_revision < auth_state(replay.users)[0] else 0
+
+
+def _check_window(
+    archive: Archive, window: Window, revision: int, scratch: Path | None, *, is_unproven: bool
+) -> Digests | None:
+    """Return None if the window has a former key, or retention has just deleted it."""
+    cut = _PolledCut(archive, window, Point(revision), 0)
+    try:
+        with replay_of(archive, window, cut, scratch) as replay:
+            found = digests_of(replay, window)
+    except SnapshotError as error:
+        raise BackupError(str(error)) from error
+    except DamagedFileError as error:
+        if isinstance(error.__cause__, WrongKeyError) or not archive.store.exists(window.snapshot.name):
+            return None
+        raise
+    if found.misfit:
+        raise _joined(archive, f"revision {found.misfit} doesn't fit the keys before it")
+    # A standby tells its source's leases, which end a moment before it deletes their keys.
+    if is_unproven and found.has_orphans and cut.polls_since_leases > 1:
+        raise _joined(archive, f"revision {revision} has keys whose lease has ended")
+    if is_unproven and (back := cut.went_back_at(replay)) > window.snapshot.revision:
+        raise _joined(archive, f"the auth revision goes back at revision {back}")
+    return found
+
+
+def _joined(archive: Archive, evidence: str) -> BackupError:
+    return BackupError(f"{archive.store} joins two histories: {evidence}")

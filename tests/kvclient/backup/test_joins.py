@@ -1,0 +1,68 @@
+"""`kvctl backup verify` on changes as version 0.2.0 archived them: without a claim, and without a proof."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from kvnode.backup.changes import Change, Kind, encode_events
+from kvnode.pb.kv_pb2 import Event, KeyValue
+from kvtest.commands import Finished, call_kvctl
+from kvtest.processes import ClusterProcesses
+from kvtools.backup.archive import Archive
+from kvtools.backup.catalog import Segment
+from kvtools.stores.folder import Folder
+
+pytestmark = pytest.mark.slow
+
+NEW_KEY = KeyValue(key=b"new", create_revision=4, mod_revision=4, version=1)
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """An archive with a snapshot of revision 3."""
+    directory = tmp_path_factory.mktemp("joins")
+    with ClusterProcesses(directory) as cluster:
+
+        def kvctl(*args: str) -> str:
+            done = call_kvctl(cluster.endpoints, "--command-timeout=60s", "--dial-timeout=60s", *args)
+            assert done.code == 0, done
+            return done.text
+
+        kvctl("role", "add", "reader")
+        kvctl("put", "plain", "v")
+        kvctl("put", "held", "v", "--lease", kvctl("lease", "grant", "900").split()[1])
+        kvctl("backup", "run", str(directory / "archive"))
+    return directory / "archive"
+
+
+def verify_with(original: Path, folder: Path, pair: KeyValue, polls: list[Kind]) -> Finished:
+    """Verify a copy that goes on with a put, and with polls that find no leases or users."""
+    archive = Archive(Folder(shutil.copytree(original, folder, dirs_exist_ok=True)))
+    catalog = archive.catalog()
+    time_ms = catalog.snapshots[0].time_ms + 1
+    changes = [Change(Kind.EVENTS, 4, time_ms, encode_events([Event(kv=pair)]))]
+    changes += [Change(kind, 4, time_ms) for kind in polls]
+    segment = Segment(1, 3, 4, time_ms, 0)
+    archive.store.put(*archive.pack_segment(catalog.cluster_id, segment, map(Change.encode, changes)))
+    return call_kvctl([], "backup", "verify", str(folder))
+
+
+@pytest.mark.parametrize(
+    ("pair", "polls", "evidence"),
+    [
+        (KeyValue(key=b"plain", create_revision=3, mod_revision=4, version=2), [], "doesn't fit"),
+        (NEW_KEY, [Kind.ALL_LEASES, Kind.PROGRESS, Kind.PROGRESS], "keys whose lease has ended"),
+        (NEW_KEY, [Kind.USERS, Kind.PROGRESS, Kind.PROGRESS], "auth revision goes back"),
+    ],
+)
+def test_evidence_of_another_history(original: Path, tmp_path: Path, pair, polls, evidence: str) -> None:
+    done = verify_with(original, tmp_path, pair, polls)
+    assert (done.code, evidence in done.error_text) == (1, True), done
+
+
+def test_without_evidence_the_revisions_are_named(original: Path, tmp_path: Path) -> None:
+    done = verify_with(original, tmp_path, NEW_KEY, [Kind.ALL_LEASES, Kind.USERS, Kind.PROGRESS])
+    assert (done.code, "Revisions 4 to 4 are unproven" in done.text) == (0, True), done
+    result = json.loads(call_kvctl([], "backup", "verify", str(tmp_path), "-w", "json").text)
+    assert result["unproven"] == [{"generation": 1, "first_revision": 4, "last_revision": 4}]
