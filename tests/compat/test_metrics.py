@@ -235,7 +235,8 @@ def test_equal_work_applies_equal_commands(both: tuple[dict[str, Family], dict[s
     def of_clients(families: dict[str, Family]) -> dict[str, float]:
         samples = families["etcd_server_apply_duration_seconds"].samples
         counted = {dict(labels)["op"]: count for labels, count in samples.items()}
-        return {op: count for op, count in counted.items() if not op.startswith("Cluster") and op != "Range"}
+        own = ("Cluster", "FeatureLevel", "Stamp")
+        return {op: count for op, count in counted.items() if not op.startswith(own) and op != "Range"}
 
     theirs, ours = both
     assert of_clients(ours) == of_clients(theirs)
