@@ -230,6 +230,10 @@ def check_snapshot(data: bytes) -> None:
         )
     except StorageError:
         assert not target.exists()
+    except ValueError:
+        assert read is not None
+        assert read[1].header.revision + 1000 >= 1 << 63
+        assert not target.exists()
     else:
         assert read is not None, "restore accepts a file that members refuse as a stream"
     if read is not None:
