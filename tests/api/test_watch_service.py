@@ -404,12 +404,14 @@ async def test_many_streams_end_in_several_turns_when_the_leader_is_lost() -> No
             await stream.create(b"a")
         turn = served.services._streams._turn
         turn._clock, turn._limit_s = (lambda: 0.0), 10 * CANCEL_S
-        most, left = 0, len(served.member.hub)
+        most, left = 0, set(served.services._streams._open)
+        assert len(left) == 100
         served.member.set_leader(0)
         async with asyncio.timeout(DEADLINE_S):
-            while left:
+            while left or len(served.member.hub):
                 await asyncio.sleep(0)
-                most, left = max(most, left - len(served.member.hub)), len(served.member.hub)
+                ended = {task for task in left if task.cancelling() or task.done()}
+                most, left = max(most, len(ended)), left - ended
         assert most <= 25
 
 
