@@ -326,6 +326,8 @@ def _stable(read_now: Callable[[], list[str]], seconds: float) -> list[str] | No
 def test_the_second_operator_takes_over_when_the_first_is_killed(
     api_server: ApiServer, tmp_path: Path
 ) -> None:
+    # These operators serve all namespaces, and would first build the clusters that other tests have left.
+    api_server.request("DELETE", CLUSTER_PATH.replace(NAMESPACE, "default"))
     with operators(api_server, tmp_path, "a", "b", namespaces="") as both:
         leader = wait_for("a leader", lambda: next((one for one in both if one.is_leading()), None))
         standby = next(one for one in both if one is not leader)

@@ -124,7 +124,7 @@ class Leadership:
             return
         live = await self._kube.get(LEASES, self._namespace, self._name)
         if live is None or live["spec"].get("holderIdentity") != self._identity or not self.is_held:
-            raise LeadershipLostError("this process no longer holds the lease")
+            raise LeadershipLostError("the lease was lost")
 
     async def release(self) -> None:
         """Give up the Lease, so that another operator can take over at once."""
