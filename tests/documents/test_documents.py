@@ -55,7 +55,7 @@ ON_KUBERNETES = (
 #: manifests with a real API server.
 NOT_RUN = {
     "make ui     # three members with some traffic, and the console in your browser": (
-        "it runs until Ctrl-C; tests/kvclient/console/test_demo.py runs its program"
+        "it runs until Ctrl-C; tests/kvtools/console/test_demo.py runs its program"
     ),
     "make demo": "it would install another environment; .ci/run runs it",
     "make check     # lint, types and the fast tests": "it would run this test; .ci/run runs it",
@@ -71,7 +71,7 @@ RUN_ELSEWHERE = {
     "docs/guides/readers.md": "tests/documents/test_readers_guide.py",
     "docs/guides/kubectl-kv.md": "tests/e2e/test_9_plugin.py",
     # tests/etcd_files/test_instructions.py and tests/e2e/test_9_follow.py run its other sections.
-    "docs/guides/move.md": "tests/kvclient/follow/test_guide.py",
+    "docs/guides/move.md": "tests/kvtools/follow/test_guide.py",
 }
 COMMANDS = blocks("sh", "python")
 
