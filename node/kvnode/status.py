@@ -4,10 +4,11 @@ This module is below all layers, like the wire messages, so that pure code can n
 error text without knowing the transport.
 """
 
-from enum import IntEnum
+import re
+from enum import IntEnum, StrEnum
 from typing import ClassVar
 
-__all__ = ["InternalError", "KvError", "StatusCode"]
+__all__ = ["InternalError", "KvError", "ReasonCode", "StatusCode"]
 
 
 class StatusCode(IntEnum):
@@ -30,6 +31,29 @@ class StatusCode(IntEnum):
     UNAVAILABLE = 14
     DATA_LOSS = 15
     UNAUTHENTICATED = 16
+
+
+class ReasonCode(StrEnum):
+    """Why a member refuses, for programs.  Released codes and the names of their numbers never change.
+
+    A message of our own ends with a tag such as ``[reason=LevelDelay delay_s=900 left_s=12]``.  Unlike a gRPC
+    trailer, that also fits a status's errors and an exit message.  etcd's messages get no tag.
+    """
+
+    COPIED_DATA = "CopiedData"
+    LEVEL_DELAY = "LevelDelay"
+    SWITCHED = "Switched"
+
+    def tag(self, **numbers: float) -> str:
+        fields = "".join(f" {name}={value:.15g}" for name, value in numbers.items())
+        return f"[reason={self.value}{fields}]"
+
+    def find(self, message: str) -> dict[str, float] | None:
+        """Return the numbers of this code's tag, or None if the message doesn't have the tag."""
+        found = re.search(rf"\[reason={self.value}((?: \w+=-?\d+(?:\.\d+)?(?:e[+-]\d+)?)*)\]", message)
+        if found is None:
+            return None
+        return {name: float(value) for name, value in (one.split("=") for one in found[1].split())}
 
 
 class KvError(Exception):

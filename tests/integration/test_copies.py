@@ -102,6 +102,7 @@ def test_flags_from_another_domain_are_refused_before_any_peer_is_asked(tmp_path
     member.start()
     assert member.wait_exit() == ExitCode.FOREIGN
     assert "--peer-domain is demo-peers.staging.svc, but --initial-advertise-peer-urls" in member.log_text
+    assert "[reason=CopiedData]" in member.log_text
     assert "only other may start" in run_agent(member, "other").stderr
     with pytest.raises(StorageError, match="has no member's data"):
         detach(member.data_dir, name="m", peer_url=member.peer_url, token="new")

@@ -223,7 +223,7 @@ def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
         raise CommandFailedError(
             f"{cluster} has no volumes to adopt; its status is {cluster.reason or 'missing'}"
         )
-    if "copied from another namespace" in message:
+    if f"{names.ANNOTATION_DETACH_FROM}=" in message:  # the operator offers this request too
         confirm(
             cluster,
             "if these volumes were copied from another namespace, their members will disturb the original. "

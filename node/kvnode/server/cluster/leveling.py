@@ -18,7 +18,7 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.state import State
 from kvnode.server.ports import PeerTransport
-from kvnode.status import KvError
+from kvnode.status import KvError, ReasonCode
 
 __all__ = ["Leveling"]
 
@@ -153,7 +153,8 @@ class Leveling:
             return ""
         return (
             f"all members must first run for {self._delay_s:g} s, so that an upgrade can still be rolled "
-            f"back; try again in {ceil(left_s)} s (--feature-level-delay)"
+            f"back; try again in {ceil(left_s)} s (--feature-level-delay) "
+            + ReasonCode.LEVEL_DELAY.tag(delay_s=self._delay_s, left_s=ceil(left_s))
         )
 
 

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from kvnode.apply.membership import Membership
 from kvnode.server.cluster.forced import membership_at_log_end
 from kvnode.server.errors import ExitCode, StartError
+from kvnode.status import ReasonCode
 from kvnode.storage.data_dir import OpenData
 
 __all__ = ["check_members", "check_own_urls"]
@@ -49,8 +50,9 @@ def _any_in(domain: str, urls: Iterable[str]) -> bool:
 
 
 def _copied(domain: str, evidence: str) -> StartError:
-    # The operator recognizes this error by its exit status and the name of the flag.
+    # Operators before 0.3.0 recognize this error by the name of the flag.
     return StartError(
-        f"this member is a copy, and would disturb its original: --peer-domain is {domain}, but {evidence}",
+        f"this member is a copy, and would disturb its original: --peer-domain is {domain}, but {evidence}"
+        f" {ReasonCode.COPIED_DATA.tag()}",
         exit_code=ExitCode.FOREIGN,
     )

@@ -28,6 +28,7 @@ from kvoperator.model.actions import (
 )
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod, hex_id
+from kvoperator.model.refusals import is_format_refused
 
 __all__ = ["chosen_claim", "handle_copy"]
 
@@ -212,7 +213,7 @@ def _mark_detached(context: Context, claim: ObservedClaim) -> Decision:
 def _wait_for_member(context: Context, ordinal: int) -> Decision:
     observed, name = context.observed, context.pod_name(ordinal)
     pod = observed.pod(ordinal)
-    if pod is not None and pod.last_exit is not None and "format version" in pod.last_exit.message:
+    if pod is not None and pod.last_exit is not None and is_format_refused(pod.last_exit.message):
         message = (
             f"the image {pod.image} is too old to read the detached data of {name}. Set spec.version to "
             f"0.2.0 or later: kubectl edit kvcluster {observed.name} -n {observed.namespace}"

@@ -1,25 +1,26 @@
 """Why the members refuse to add a reader. An annotation of its pod keeps that as "reason: message"."""
 
-import re
 from typing import Final
+
+from kvnode.status import ReasonCode
 
 from kvoperator.cluster.lanes.readers.plan import AddReader
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import MemberRefusedError, MemberTooOldError
 from kvoperator.model.readers import ReadersReason
+from kvoperator.model.refusals import find_reason
 from kvoperator.model.status import to_timestamp
 
 __all__ = ["delay_in", "read_refusal", "refusal_text"]
 
-_DELAY: Final = re.compile(r"must first run for ([0-9.]+) s.*; try again in ([0-9]+) s")
 _SPREAD_S: Final = 20
 """The end of the delay varies by less than this between attempts, which may ask different members."""
 
 
 def delay_in(error: MemberRefusedError) -> tuple[float, int] | None:
     """If the members refuse only for their feature level's delay: its seconds, and how many are left."""
-    found = _DELAY.search(str(error))
-    return (float(found[1]), int(found[2])) if found else None
+    found = find_reason(ReasonCode.LEVEL_DELAY, str(error))
+    return (found["delay_s"], int(found["left_s"])) if found else None
 
 
 def refusal_text(error: MemberRefusedError | MemberTooOldError, action: AddReader, context: Context) -> str:

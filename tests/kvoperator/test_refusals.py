@@ -1,0 +1,21 @@
+"""The operator understands a member's refusal whatever its words, and those of released members too."""
+
+import pytest
+from kvnode.status import ReasonCode
+from kvoperator.model.refusals import find_reason
+
+
+@pytest.mark.parametrize(
+    ("message", "code", "numbers"),
+    [
+        ("other words [reason=CopiedData]", "CopiedData", {}),
+        ("other words [reason=Switched] (endpoint a:1)", "Switched", {}),
+        ("wait [reason=LevelDelay delay_s=0.5 left_s=1]", "LevelDelay", {"delay_s": 0.5, "left_s": 1}),
+        ("this member is a copy: --peer-domain is a, but", "CopiedData", {}),
+        ("must first run for 900 s, so; try again in 7 s", "LevelDelay", {"delay_s": 900, "left_s": 7}),
+        ("[reason=SwitchedOff] [reason=LevelDelay left_s=soon]", None, None),
+    ],
+)
+def test_a_message_has_only_its_own_reason(message: str, code: str | None, numbers: object) -> None:
+    for one in ReasonCode:
+        assert find_reason(one, message) == (numbers if one == code else None)
