@@ -16,9 +16,10 @@ from kvclient.client import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.history import Ancestry, NoHistoryError, Position, ancestry, position_of
 from kvclient.keys import everything, from_key
+from kvclient.methods import MEMBER_LIST
 from kvnode.pb.history_pb2 import HistoryStatusResponse, Lineage
 from kvnode.pb.kv_pb2 import KeyValue
-from kvnode.pb.rpc_pb2 import RangeResponse
+from kvnode.pb.rpc_pb2 import MemberListRequest, RangeResponse
 from kvnode.status import StatusCode
 
 from kvtools.changes.errors import ForeignArchiveError
@@ -31,12 +32,14 @@ __all__ = [
     "Compare",
     "Mark",
     "OtherHistoryError",
+    "auth_revision_of",
     "check",
     "digest_at",
     "digest_of",
     "fingerprint_at",
     "history_of",
     "mark_of",
+    "member_ids",
     "pages_at",
     "require",
     "same_keys",
@@ -118,7 +121,7 @@ async def check(source: Client, mark: Mark, compare: Compare | None = None) -> B
     if header.revision < mark.revision:
         reached = f"the source is at revision {header.revision}, but had reached {mark.revision}"
         return Break(Cause.BEHIND, f"{reached}: it was recreated or restored, or has lost data")
-    if mark.auth_revision > 1 and 0 < await _auth_revision(source) < mark.auth_revision:
+    if mark.auth_revision > 1 and 0 < await auth_revision_of(source) < mark.auth_revision:
         return Break(Cause.BEHIND, "the source has lost changes of its users or roles")
     position = Position(mark.history_id, mark.term_id, mark.revision)
     if mark.revision <= 1 or (mark.history_id and ancestry(position, lineage) is Ancestry.ANCESTOR):
@@ -134,7 +137,7 @@ async def require(source: Client, mark: Mark, compare: Compare | None = None) ->
 
 async def mark_of(source: Client, revision: int = 0) -> Mark:
     """Return the mark of one of the source's revisions; by default, of the last."""
-    auth_revision = await _auth_revision(source)
+    auth_revision = await auth_revision_of(source)
     if status := await history_of(source):
         history_id, term_id, revision = position_of(status.lineage, revision)
         return Mark(status.header.cluster_id, revision, history_id, term_id, 0, auth_revision)
@@ -148,6 +151,11 @@ async def history_of(source: Client) -> HistoryStatusResponse | None:
     with suppress(NoHistoryError):
         return await source.history.status()
     return None
+
+
+async def member_ids(source: Client) -> set[int]:
+    """Return the members' IDs.  etcd's gRPC proxy gives none: it lists only itself, without an ID."""
+    return {member.ID for member in (await source.call(MEMBER_LIST, MemberListRequest())).members} - {0}
 
 
 async def same_keys(source: Client, copy: Client, revision: int) -> bool | None:
@@ -224,7 +232,8 @@ async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Br
     return None if is_same else Break(Cause.DIFFERENT, text)
 
 
-async def _auth_revision(source: Client) -> int:
+async def auth_revision_of(source: Client) -> int:
+    """Return the number that each change of users or roles raises, or 0 if the source doesn't tell it."""
     try:
         return (await source.auth.status()).authRevision
     except KvClientError as error:

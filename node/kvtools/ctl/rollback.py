@@ -90,6 +90,8 @@ def rollback(
         raise UnsupportedFormatError("kvctl rollback has only the output formats simple and json")
     point = Point(revision, time_ms, generation)
     with Job(prefix, Mode.ROLLBACK, scratch_dir, shows_values=shows_values) as job:
+        if not dry_run:
+            job.check_writable()
         if (keep_changes_after or 0) > job.seen_revision:
             raise CommandFailedError(
                 f"--keep-changes-after is beyond the cluster's revision, {job.seen_revision}"
@@ -133,6 +135,8 @@ def undelete(
     """
     mode = Mode.OVERWRITE if overwrite else Mode.UNDELETE
     with Job(prefix, mode, scratch_dir, shows_values=shows_values) as job:
+        if applies:
+            job.check_writable()
         past = job.read_archive(archive, point, allows_other_history=allow_other_history or not applies)
         job.compare(past)
         if applies:
@@ -198,8 +202,12 @@ def _fail_for(job: Job, problems: list[str]) -> None:
     """Fail if there are problems, or if the job may have undone somebody's deletion."""
     if job.is_in_doubt:
         problems.append(
-            f"the changes after revision {job.seen_revision} were compacted or can't be watched, so keys that"
+            f"the changes after revision {job.seen_revision} were compacted, so keys that"
             " others have deleted meanwhile may be back: check those shown as missing"
+        )
+    if job.maybe_back:
+        problems.append(
+            f"keys that others have deleted meanwhile may be back: see their lines ({job.maybe_back})"
         )
     if problems:
         raise CommandFailedError("; ".join(problems))

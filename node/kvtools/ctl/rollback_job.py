@@ -5,7 +5,6 @@ from base64 import b64encode
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import ExitStack, aclosing
-from functools import partial
 from pathlib import Path
 
 import click
@@ -21,7 +20,7 @@ from kvtools.backup.generations import check_cluster
 from kvtools.backup.rollback.plan import WRITES, Mode, Outcome, Step, plan
 from kvtools.backup.rollback.rounds import Rounds, status_of
 from kvtools.backup.rollback.sources import Past, Version, from_archive, from_history
-from kvtools.backup.rollback.spool import Spool, batched
+from kvtools.backup.rollback.spool import Spool
 from kvtools.changes.continuity import Break, Cause
 from kvtools.ctl.rollback_link import Link
 from kvtools.ctl.session import CommandFailedError, session
@@ -39,7 +38,8 @@ class Job(ExitStack):
         self._shows_values = shows_values
         with ExitStack() as opened:
             self._versions = opened.enter_context(Spool[Version](scratch))
-            self._steps = opened.enter_context(Spool[Step](scratch))
+            # Plain tuples, because pickling named ones takes several times as long.
+            self._steps = opened.enter_context(Spool[tuple[object, ...]](scratch))
             self._link = Link(self._prefix, opened)
             self.push(opened.pop_all())
         #: Changes after this revision are never overwritten.
@@ -49,6 +49,8 @@ class Job(ExitStack):
         self.removed_with_lease = self.with_newer_value = 0
         #: Whether keys were put back without knowing what others had deleted meanwhile.
         self.is_in_doubt = False
+        #: How many keys have their old value again, although somebody has deleted them meanwhile.
+        self.maybe_back = 0
 
     @property
     def writes(self) -> int:
@@ -100,8 +102,12 @@ class Job(ExitStack):
             ) from None
 
     def show(self) -> None:
-        for steps in batched(self._steps.read(), Step.size_bytes):
-            self._print(steps)
+        for steps in self._steps.batches():
+            self._print(map(Step._make, steps))
+
+    def check_writable(self) -> None:
+        """Refuse an endpoint on which `write` couldn't keep its promises."""
+        self._link.refuse_proxy()
 
     def write(self, *, was_shown: bool) -> None:
         """Print what happens to each key.  If the plan ``was_shown``, print only where it fails."""
@@ -111,10 +117,12 @@ class Job(ExitStack):
             wanted = WRITES if was_shown else set(Outcome)
             for outcome in wanted:
                 del self.counts[outcome]
-            batches = rounds.write(client, (step for step in self._steps.read() if step.outcome in wanted))
+            planned = map(Step._make, self._steps.read())
+            batches = rounds.write(client, (step for step in planned if step.outcome in wanted))
             async with aclosing(batches):
                 async for steps in batches:
                     self._count(steps)
+                    self.maybe_back += sum(step.outcome is Outcome.CHANGED for step in steps if step.reason)
                     self._print(step for step in steps if not (was_shown and step.outcome in WRITES))
             self.is_in_doubt = rounds.deletions.has_gap and self.counts[Outcome.MISSING] > 0
 
@@ -129,11 +137,17 @@ class Job(ExitStack):
         if self._mode is Mode.ROLLBACK:
             steps = [step for step in steps if step.outcome is not Outcome.UNCHANGED]
             self.removed_with_lease += sum(step.outcome is Outcome.REMOVED for step in steps if step.lease_id)
-        self._steps.append(steps)
+        self._steps.append(list(map(tuple, steps)))
 
     def _print(self, steps: Iterable[Step]) -> None:
-        line = partial(_text_line, is_hex=session().is_hex) if session().is_plain else _json_line
-        if lines := [line(step, self._shown(step)) for step in steps]:
+        text_of = bytes.hex if session().is_hex else _escaped
+        if not session().is_plain:
+            lines = [_json_line(step, self._shown(step)) for step in steps]
+        elif self._shows_values:
+            lines = [_text_line(step, *map(text_of, self._shown(step).values())) for step in steps]
+        else:
+            lines = [_text_line(step, text_of(step.key)) for step in steps]
+        if lines:
             click.echo("\n".join(lines))
 
     def _shown(self, step: Step) -> dict[str, bytes]:
@@ -144,8 +158,11 @@ class Job(ExitStack):
         return {"key": step.key, "value": step.value}
 
 
-def _text_line(step: Step, shown: dict[str, bytes], *, is_hex: bool) -> str:
-    key, *values = [data.hex() if is_hex else repr(data)[2:-1] for data in shown.values()]
+def _escaped(data: bytes) -> str:
+    return repr(data)[2:-1]
+
+
+def _text_line(step: Step, key: str, *values: str) -> str:
     text = f"{key} {' -> '.join(values)}" if values else key
     return step.outcome.ljust(12) + text + (step.reason and f" ({step.reason})")
 

@@ -31,6 +31,7 @@ from kvnode.pb.rpc_pb2 import (
 )
 from kvnode.storage.snapshots import MAGIC
 
+from kvtools.changes.continuity import member_ids
 from kvtools.changes.reader import current
 
 __all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "needs_alarm"]
@@ -77,7 +78,7 @@ class Fence:
         """Whether another switch has stopped the source.  A real alarm names a member or has no claim."""
         if (await _status(self._source)).state.fenced_by not in (0, self._owner):
             return True
-        owners = {alarm.memberID for alarm in await self._alarms()} - await _member_ids(self._source)
+        owners = {alarm.memberID for alarm in await self._alarms()} - await member_ids(self._source)
         if _NO_ID in owners:
             return bool(claims := await self._best_claims()) and self._claim not in claims
         return bool(owners - {self._owner})
@@ -213,11 +214,6 @@ async def _status(source: Client) -> FollowStatusResponse:
     return FollowStatusResponse()
 
 
-async def _member_ids(source: Client) -> set[int]:
-    """Empty for etcd's gRPC proxy, which lists itself without an ID."""
-    return {member.ID for member in (await source.call(MEMBER_LIST, MemberListRequest())).members} - {_NO_ID}
-
-
 async def _members_differ(source: Client) -> bool:
     """Whether the voters that answer have different data at one revision, and no majority agrees."""
     voters = [
@@ -241,7 +237,7 @@ async def _hash_of(source: Client, member: Member) -> HashKVResponse | None:
 
 async def _may_be_kvcluster(source: Client) -> bool:
     """Only the format of its snapshot tells version 0.1.0 from etcd, and a proxy hides even that."""
-    if not await _member_ids(source):
+    if not await member_ids(source):
         return True
     async with aclosing(source.maintenance.snapshot()) as chunks:
         return (await anext(chunks)).data.startswith(MAGIC)

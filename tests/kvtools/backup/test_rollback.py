@@ -7,17 +7,19 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from kvclient import KvClientError, aio
+from kvclient.keys import prefix as prefix_range
 from kvclient.sync import Client
 from kvclient.txn import op_put
 from kvnode.status import StatusCode
 from kvtest.commands import Finished, call_kvctl
+from kvtest.grpc_proxies import etcd_proxy, load_balancer
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtools.backup.rollback.plan import Outcome, Step
@@ -35,7 +37,8 @@ class Site(Client):
 
     def __init__(self, cluster: ClusterProcesses) -> None:
         super().__init__(cluster.endpoints, timeout_s=60, dial_timeout_s=60)
-        self.options = [f"--endpoints={cluster.endpoints[0]}", "--command-timeout=60s", "--dial-timeout=60s"]
+        self.url = cluster.endpoints[0]
+        self.options = [f"--endpoints={self.url}", "--command-timeout=60s", "--dial-timeout=60s"]
 
     def kvctl(self, *args: object, stdin: bytes = b"") -> Finished:
         return call_kvctl([], *self.options, *map(str, args), stdin=stdin)
@@ -180,14 +183,14 @@ def test_a_killed_rollback_is_finished_by_its_advice(site: Site, space: str) -> 
 
 @pytest.mark.parametrize("event", ["deletion", "restart", "wipe"])
 async def test_an_event_between_two_rounds(event: str, tmp_path: Path) -> None:
-    steps = [Step(Outcome.MISSING, b"k%04d" % number, b"old", 0) for number in range(4200)]
+    steps = [Step(Outcome.MISSING, b"k%04d" % number, b"old", 0) for number in range(5200)]
     with ClusterProcesses(tmp_path) as cluster:
         (member,) = cluster
         async with aio.Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as client:
             rounds = Rounds(b"k", await status_of(client, b"k"), 1).write(client, steps)
-            assert len(await anext(rounds)) < len(steps)
-            await client.put("k4199", "theirs")
-            await client.delete("k4199")
+            assert len(first := await anext(rounds)) < len(steps)
+            await client.put("k5199", "theirs")
+            await client.delete("k5199")
             if event != "deletion":
                 member.kill()
                 if event == "wipe":
@@ -198,9 +201,11 @@ async def test_an_event_between_two_rounds(event: str, tmp_path: Path) -> None:
                 with pytest.raises(ReplacedError):
                     await anext(rounds)
             else:
-                assert [done[-1].outcome async for done in rounds] == [Outcome.CHANGED]
-            assert await client.get("k4199") is None
-            assert (await client.get("k4198") is None) == (event == "wipe")
+                rest = [step async for done in rounds for step in done]
+                assert first + rest == [*steps[:-1], steps[-1]._replace(outcome=Outcome.CHANGED)]
+                assert (await client.range(prefix_range("k"), count_only=True)).count == len(steps) - 1
+            assert await client.get("k5199") is None
+            assert (await client.get("k5198") is None) == (event == "wipe")
 
 
 def test_a_newer_value_that_stays_is_no_success(site: Site, space: str) -> None:
@@ -294,8 +299,37 @@ def test_without_a_history_id_a_later_revision_is_the_proof(tmp_path: Path) -> N
         assert site.contents("") == {"k": "v"}, done
 
 
-def test_without_a_history_id_a_new_connection_is_another_history(tmp_path: Path, capsys) -> None:
-    with ClusterProcesses(tmp_path, flags={"max-feature-level": "1"}) as cluster, Site(cluster) as site:
+def test_nothing_is_written_through_etcds_proxy(site: Site, etcd: str, space: str, tmp_path: Path) -> None:
+    rollback = ("rollback", space, f"--revision={site.put(space, 'old')}", *site.options[1:])
+    site.put(space, "new")
+    with etcd_proxy(etcd, site.url, tmp_path) as address:
+        assert "1 overwritten" in call_kvctl([address], *rollback, "--dry-run").text
+        done = call_kvctl([address], *rollback, "--yes")
+    assert (done.code, "gRPC proxy" in done.error_text, site.get(space).text) == (1, True, "new")
+
+
+def test_a_repeat_names_a_deleted_key_that_the_first_run_may_have_put_back(site: Site, space: str) -> None:
+    revision = site.put(space, "old")
+    site.delete(space)
+    seen = site.put(space, "theirs") - 1
+    site.delete(space)
+    site.put(space, "old")  # as a run does that is killed before its check
+    done = site.kvctl("rollback", space, f"--revision={revision}", f"--keep-changes-after={seen}", "--yes")
+    assert (done.code, "may have put it back" in done.text, "may be back" in done.error_text) == (
+        1,
+        True,
+        True,
+    )
+
+
+@pytest.mark.parametrize("way", [nullcontext, load_balancer])
+def test_without_a_history_id_a_new_connection_is_another_history(way, tmp_path: Path, capsys) -> None:
+    with (
+        ClusterProcesses(tmp_path, flags={"max-feature-level": "1"}) as cluster,
+        Site(cluster) as site,
+        way(cluster.endpoints[0]) as address,
+    ):
+        site.options[0] = f"--endpoints={address}"
         (member,) = cluster
 
         def recreate() -> None:

@@ -14,7 +14,7 @@ from kvclient.methods import ALARM
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType
 from kvtest.following import FollowerProcess, caught_up, eventually, following, kvctl, last_steps
-from kvtest.ports import free_port
+from kvtest.grpc_proxies import etcd_proxy
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtools.migrate.fence import Fence
@@ -128,24 +128,13 @@ async def test_a_claim_alone_does_not_prove_whose_alarm_it_is(start: Start, conn
 @pytest.mark.parametrize("kind", ["etcd", "kvnode"])
 async def test_a_fence_keeps_its_owner_behind_etcds_proxy(start: Start, tmp_path: Path, kind: str) -> None:
     etcd = program("etcd") or pytest.skip("no etcd: `tests/kube/kube build` makes one")
-    address = f"127.0.0.1:{free_port()}"
-    flags = (
-        f"--endpoints={start(kind).endpoints[0]}",
-        f"--listen-addr={address}",
-        f"--advertise-client-url={address}",
-    )
-    proxy = await asyncio.create_subprocess_exec(etcd, "grpc-proxy", "start", *flags, cwd=tmp_path)
-    try:
+    with etcd_proxy(etcd, start(kind).endpoints[0], tmp_path) as address:
         async with Client(address, timeout_s=60.0) as source:
-            await eventually(lambda: source.range("key"), "the proxy answers")
             fence = Fence(source, 7)
             await fence.put_up("elsewhere")
             await fence.confirm(1)
             await fence.lift()
             assert (await source.put("key", "1")).header.revision == 2
-    finally:
-        proxy.kill()
-        await proxy.wait()
 
 
 async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Start, connect: Connect) -> None:

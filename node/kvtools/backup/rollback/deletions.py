@@ -14,6 +14,8 @@ from kvclient.errors import CompactedError
 from kvclient.keys import prefix as prefix_range
 from kvclient.watch import Watcher
 
+from kvtools.changes.errors import BackupError
+
 __all__ = ["Deletions"]
 
 #: A server whose watch is behind ignores a request for progress.
@@ -31,7 +33,7 @@ class Deletions:
         self._unanswered = 0
         #: The revision of each key's first deletion.
         self.first: dict[bytes, int] = {}
-        #: Whether some revisions could not be read, usually because of a compaction.
+        #: Whether a compaction has hidden some revisions.
         self.has_gap = False
 
     @asynccontextmanager
@@ -45,8 +47,11 @@ class Deletions:
     async def catch_up(self, client: Client, revision: int) -> None:
         while self._revision < revision:
             if self._unanswered == _MAX_UNANSWERED:
-                self.has_gap = True
-                return
+                raise BackupError(
+                    "the endpoint doesn't report a watch's progress, so it may be a proxy. It is unknown"
+                    " whether keys were deleted or the cluster was replaced meanwhile."
+                    " Repeat this with a member's address"
+                )
             self._watcher = self._watcher or client.watch(
                 self._keys, start_revision=self._revision + 1, no_puts=True
             )

@@ -51,7 +51,7 @@ class Step(NamedTuple):
     seen_revision: int = 0
     #: The value that gets overwritten.
     seen_value: bytes = b""
-    #: Why the cluster has refused the write.
+    #: Why the cluster has refused the write, or what is unknown about a changed key.
     reason: str = ""
 
     @property
@@ -94,7 +94,8 @@ def decide(old: KeyValue, now: KeyValue | None, mode: Mode) -> Step:
 async def check_leases(client: Client, steps: list[Step]) -> list[Step]:
     """Return the steps, with LEASE_ENDED for the puts whose lease is gone."""
     puts = (Outcome.MISSING, Outcome.OVERWRITTEN)
-    ids = list({step.lease_id for step in steps if step.lease_id and step.outcome in puts})
+    if not (ids := list({step.lease_id for step in steps if step.lease_id and step.outcome in puts})):
+        return steps
     leases = await asyncio.gather(*map(client.lease.time_to_live, ids))
     ended = {lease_id for lease_id, lease in zip(ids, leases, strict=True) if not lease.grantedTTL}
     return [
@@ -114,12 +115,14 @@ class _Join:
 
     def steps(self, present: Iterable[KeyValue]) -> Iterator[Step]:
         for now in present:
-            yield from self.missing(before=now.key)
-            if self._old is not None and self._old.key == now.key:
+            key = now.key
+            if self._old is not None and self._old.key < key:
+                yield from self.missing(before=key)
+            if self._old is not None and self._old.key == key:
                 yield decide(self._old, now, self._mode)
                 self._old = next(self._past, None)
             elif self._mode is Mode.ROLLBACK:
-                yield Step(Outcome.REMOVED, now.key, now.value, now.lease, now.mod_revision)
+                yield Step(Outcome.REMOVED, key, now.value, now.lease, now.mod_revision)
 
     def missing(self, before: bytes | None = None) -> Iterator[Step]:
         while self._old is not None and (before is None or self._old.key < before):

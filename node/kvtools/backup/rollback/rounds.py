@@ -1,13 +1,15 @@
 """Writes a plan in rounds, and checks after each what its transactions' comparisons can't see.
 
-A round runs on one connection.  After a failure it is repeated on another, if the cluster there still has
-the earlier rounds.  Where nothing could prove that, the whole run has only one connection.
+The next round begins during that check.  After a failure, the unchecked batches are repeated on another
+connection, if the cluster there still has the checked ones.  Where nothing could prove that, the whole run
+has only one connection.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing, nullcontext, suppress
-from itertools import chain, islice
+from itertools import islice
 from typing import Final
 
 from kvclient.client import Client
@@ -21,7 +23,7 @@ from kvnode.status import StatusCode
 from kvtools.backup.rollback.deletions import Deletions
 from kvtools.backup.rollback.plan import Outcome, Step
 from kvtools.backup.rollback.spool import batched
-from kvtools.backup.rollback.writer import write, write_batch
+from kvtools.backup.rollback.writer import Sent, write, write_batch
 from kvtools.changes.errors import BackupError
 
 __all__ = ["ReplacedError", "Rounds", "can_reconnect", "is_transient", "status_of"]
@@ -30,6 +32,7 @@ _ROUND_BATCHES: Final = 32
 #: Enough for an election, or for a member's restart.
 _RETRIES: Final = 10
 _RETRY_S: Final = 1.0
+_MAY_BE_BACK: Final = "it was deleted meanwhile, and an interrupted write may have put it back"
 
 
 class ReplacedError(BackupError):
@@ -63,6 +66,7 @@ class Rounds:
     def __init__(self, prefix: bytes, status: HistoryStatusResponse, revision: int) -> None:
         self._prefix, self._status = prefix, status
         self.deletions = Deletions(prefix, revision)
+        self._unchecked = deque[list[Step]]()
 
     async def write(self, client: Client, steps: Iterable[Step]) -> AsyncGenerator[list[Step], None]:
         """Yield the steps, which must be in key order, with their real outcomes.
@@ -71,16 +75,17 @@ class Rounds:
         """
         reconnects = can_reconnect(self._status)
         batches = batched(steps, Step.size_bytes)
-        rounds = iter(lambda: list(chain.from_iterable(islice(batches, _ROUND_BATCHES))), [])
-        pending, failures = next(rounds, None), 0
-        while pending:
+        self._unchecked.extend(islice(batches, 1))
+        failures = 0
+        while self._unchecked:
             try:
                 connection = pinned(client) if reconnects else nullcontext(client)
                 async with connection as one, self.deletions.watching():
                     await self._catch_up(one)
-                    while pending:
-                        yield await self._write_round(one, pending)
-                        pending, failures = next(rounds, None), 0
+                    async with aclosing(write(one, self._to_send(batches))) as results:
+                        while sent := await _next_round(results):
+                            yield await self._check(one, sent)
+                            failures = 0
             except KvClientError as error:
                 failures += 1
                 if failures > _RETRIES or not (reconnects and is_transient(error)):
@@ -91,29 +96,52 @@ class Rounds:
         self._status = await status_of(client, self._prefix, self._status)
         await self.deletions.catch_up(client, self._status.header.revision)
 
-    async def _write_round(self, client: Client, steps: list[Step]) -> list[Step]:
-        written: dict[bytes, int] = {}
-        steps = [step._replace(outcome=Outcome.CHANGED) if self._deleted_at(step) else step for step in steps]
-        async with aclosing(write(client, steps, written)) as batches:
-            steps = [step async for batch in batches for step in batch]
+    def _to_send(self, batches: Iterator[list[Step]]) -> Iterator[list[Step]]:
+        yield from map(self._without_deleted, list(self._unchecked))
+        for batch in batches:
+            self._unchecked.append(batch)
+            yield self._without_deleted(batch)
+
+    def _without_deleted(self, steps: list[Step]) -> list[Step]:
+        if not self.deletions.first:
+            return steps
+        return [step._replace(outcome=Outcome.CHANGED) if self._deleted_at(step) else step for step in steps]
+
+    async def _check(self, client: Client, sent: list[Sent]) -> list[Step]:
         await self._catch_up(client)
-        for index, step in enumerate(steps):
-            if deleted := self._deleted_at(step):
-                steps[index] = await _settle(client, step, deleted, written.get(step.key, 0))
-        self.deletions.forget_until(steps[-1].key)
-        return steps
+        checked: list[Step] = []
+        for planned, (steps, written) in zip(self._unchecked, sent, strict=False):
+            start = len(checked)
+            checked += steps
+            for index, step in enumerate(planned if self.deletions.first else (), start):
+                if deleted := self._deleted_at(step):
+                    checked[index] = await _settle(client, step, deleted, written.get(step.key, 0))
+        for _ in sent:
+            self._unchecked.popleft()
+        self.deletions.forget_until(checked[-1].key)
+        return checked
 
     def _deleted_at(self, step: Step) -> int:
         return self.deletions.first.get(step.key, 0) if step.outcome is Outcome.MISSING else 0
 
 
+async def _next_round(results: AsyncGenerator[Sent, None]) -> list[Sent]:
+    sent: list[Sent] = []
+    while len(sent) < _ROUND_BATCHES and (batch := await anext(results, None)):
+        sent.append(batch)
+    return sent
+
+
 async def _settle(client: Client, step: Step, deleted: int, written: int) -> Step:
-    """Take a put back if it came after the deletion.  ``written`` is 0 if the put's answer was lost."""
+    """Take a put back if it came after the deletion.  ``written`` is 0 if no put is known."""
     if 0 < written < deleted:
         return step
     if written:
         await write_batch(client, [step._replace(outcome=Outcome.REMOVED, seen_revision=written)])
-    return step._replace(outcome=Outcome.CHANGED)
+    now = await client.get(step.key)
+    # Somebody else may have written the same value, so the key stays.
+    may_be_ours = now is not None and (now.version, now.value) == (1, step.value)
+    return step._replace(outcome=Outcome.CHANGED, reason=_MAY_BE_BACK if may_be_ours else "")
 
 
 def is_transient(error: KvClientError) -> bool:
@@ -128,5 +156,4 @@ def _continues(now: HistoryStatusResponse, start: HistoryStatusResponse) -> bool
         return ancestry(position, now.lineage) is (
             Ancestry.ANCESTOR if position.term_id else Ancestry.UNKNOWN
         )
-    # The connection is the same, but it may end at a proxy.
     return now.header.cluster_id == start.header.cluster_id and now.header.revision >= start.header.revision

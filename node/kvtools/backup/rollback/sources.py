@@ -4,7 +4,7 @@ import asyncio
 import heapq
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing, suppress
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -78,8 +78,9 @@ async def from_history(client: Client, revision: int, prefix: bytes, spool: Spoo
     start = spool.end
     async with aclosing(read_prefix(client, prefix, revision)) as pages:
         async for page in pages:
-            spool.append([(pair.key, pair.SerializeToString()) for pair in page.kvs])
-    return Past(revision, _pairs(spool.read(start, spool.end)))
+            spool.append([(page.kvs[0].key, page.SerializeToString())])  # whole, as they need no sorting
+    stored = (RangeResponse.FromString(data).kvs for _, data in spool.read(start, spool.end))
+    return Past(revision, chain.from_iterable(stored))
 
 
 def latest_versions(

@@ -4,6 +4,7 @@ import os
 import pickle
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Final, Generic, Self, TypeVar
 
@@ -53,8 +54,12 @@ class Spool(Generic[T]):
 
     def read(self, start: int = 0, end: int | None = None) -> Iterator[T]:
         """Yield the items between two former values of `end`.  Several readers may take turns."""
+        return chain.from_iterable(self.batches(start, end))
+
+    def batches(self, start: int = 0, end: int | None = None) -> Iterator[list[T]]:
+        """Like `read`, in the batches that were appended."""
         while start < (self.end if end is None else end):
             self._file.seek(start)
             batch = pickle.load(self._file)
             start = self._file.tell()
-            yield from batch
+            yield batch

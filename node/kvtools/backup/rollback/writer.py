@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvclient.client import Client
 from kvclient.errors import (
@@ -20,24 +20,36 @@ from kvnode.pb.rpc_pb2 import Compare, TxnRequest
 from kvnode.status import StatusCode
 
 from kvtools.backup.rollback.plan import WRITES, Outcome, Step
-from kvtools.backup.rollback.spool import batched
 
-__all__ = ["write", "write_batch"]
+__all__ = ["Sent", "write", "write_batch"]
 
-#: So many transactions are under way at a time, so that the cluster's disks don't wait for this program.
-_IN_FLIGHT: Final = 4
+#: So many transactions are under way at a time.  A member answers several at once, and needs more to work on
+#: while this program builds the next ones.
+_IN_FLIGHT: Final = 8
 #: How often a transaction is sent again after an unclear answer, as in an election.
 _RETRIES: Final = 3
 
 
-async def write(
-    client: Client, steps: Iterable[Step], written: dict[bytes, int]
-) -> AsyncGenerator[list[Step], None]:
-    """Write the steps in batches.  Yield them in order, with the outcomes that they have really had."""
-    running: deque[asyncio.Task[list[Step]]] = deque()
+class Sent(NamedTuple):
+    """A batch with the outcomes that its steps have really had."""
+
+    steps: list[Step]
+    #: The revision of each key whose write the cluster has confirmed.
+    written: dict[bytes, int]
+
+
+async def write(client: Client, batches: Iterable[list[Step]]) -> AsyncGenerator[Sent, None]:
+    """Write the batches, and yield them in order.  The next ones are under way meanwhile."""
+
+    async def send(batch: list[Step]) -> Sent:
+        written: dict[bytes, int] = {}
+        return Sent(await write_batch(client, batch, written), written)
+
+    running: deque[asyncio.Task[Sent]] = deque()
     try:
-        for batch in batched(steps, Step.size_bytes):
-            running.append(asyncio.create_task(write_batch(client, batch, written)))
+        for batch in batches:
+            running.append(asyncio.create_task(send(batch)))
+            await asyncio.sleep(0)  # or no request would leave before all are built
             if len(running) == _IN_FLIGHT:
                 yield await running.popleft()
         while running:
@@ -59,7 +71,7 @@ async def write_batch(
     try:
         revision = await _commit(client, _request(writes)) if writes else 0
         if revision and written is not None:
-            written.update((step.key, revision) for step in writes)
+            written |= {step.key: revision for step in writes}
         if not writes or revision or await _are_done(client, writes):
             return steps
         outcome, reason = Outcome.CHANGED, ""
@@ -79,13 +91,15 @@ async def write_batch(
 
 def _request(writes: list[Step]) -> TxnRequest:
     # Built in place, because the functions of kvclient.txn would copy each value twice more.
-    request, by_mod = TxnRequest(), Compare.MOD
+    request, by_mod, removed = TxnRequest(), Compare.MOD, Outcome.REMOVED
+    add_compare, add_op = request.compare.add, request.success.add
     for step in writes:
-        request.compare.add(key=step.key, target=by_mod, mod_revision=step.seen_revision)
-        if step.outcome is Outcome.REMOVED:
-            request.success.add().request_delete_range.key = step.key
+        # One comparison of the whole range would miss a deleted key.
+        add_compare(key=step.key, target=by_mod, mod_revision=step.seen_revision)
+        if step.outcome is removed:
+            add_op().request_delete_range.key = step.key
         else:
-            put = request.success.add().request_put
+            put = add_op().request_put
             put.key, put.value, put.lease = step.key, step.value, step.lease_id
     return request
 
