@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from copy import copy
 from typing import Self, TypeAlias, TypeVar
 
 from google.protobuf.message import Message
@@ -75,18 +76,28 @@ class Client:
         check_seconds("dial_timeout_s", dial_timeout_s)
         texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         parsed = parse_endpoints(texts, has_tls=tls is not None)
-        self._connections = Connections(
+        connections = Connections(
             parsed,
             tls,
             timeout_s=timeout_s,
             options=connecting or ConnectionOptions(dial_timeout_s=dial_timeout_s),
             credentials=credentials,
         )
+        self._attach(connections)
+
+    def _attach(self, connections: Connections) -> None:
+        self._connections = connections
         self.lease = LeaseCalls(self._connections)
         self.auth = AuthCalls(self._connections)
         self.cluster = ClusterCalls(self._connections)
         self.history = HistoryCalls(self._connections)
         self.maintenance = MaintenanceCalls(self._connections)
+
+    def _with_connections(self, connections: Connections) -> Self:
+        """Return a copy whose calls use ``connections``."""
+        other = copy(self)
+        other._attach(connections)
+        return other
 
     @classmethod
     def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
