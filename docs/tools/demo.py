@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,8 +18,8 @@ from kvclient.client import Client
 from kvclient.errors import KvClientError
 from kvclient.txn import compare_version, op_put
 from kvclient.watch import Watcher
-from kvtest.processes import ClusterProcesses
 from kvtest.terminal import in_terminal
+from kvtools.local import LocalCluster
 from rich.console import Console
 from rich.markup import escape
 from rich.text import Text
@@ -93,7 +92,7 @@ class Counter:
         self.stored.append(number)
 
 
-async def lose_the_leader(cluster: ClusterProcesses, endpoints: str) -> None:
+async def lose_the_leader(cluster: LocalCluster, endpoints: str) -> None:
     """Kill the leader while one client writes and another watches. Neither may miss anything."""
     stop = asyncio.Event()
     # Both connect to the leader, so that they lose their connections.
@@ -148,7 +147,7 @@ async def _until(condition: Callable[[], bool], what: str) -> None:
         raise DemoFailedError(f"not within {DEADLINE_S:.0f} s: {what}") from None
 
 
-def show(root: Path, cluster: ClusterProcesses, restored: ClusterProcesses) -> None:
+def show(cluster: LocalCluster, restored: LocalCluster) -> None:
     """Run all steps."""
     with step("1. Start three members"):
         cluster.start(DEADLINE_S)
@@ -162,7 +161,7 @@ def show(root: Path, cluster: ClusterProcesses, restored: ClusterProcesses) -> N
             expect(printed == "hello\nworld", f"{member.name} returns what was written")
     with step("4. Kill the leader while one client writes and another watches"):
         asyncio.run(lose_the_leader(cluster, endpoints))
-    backup = root / "backup.db"
+    backup = cluster.directory / "backup.db"
     with step("5. Take a snapshot, then delete the key"):
         kvctl(cluster.endpoints[0], "snapshot", "save", str(backup))
         kvctl(endpoints, "snapshot", "status", str(backup))
@@ -189,17 +188,16 @@ def _interrupted(*_: object) -> None:
 
 
 def main() -> None:
-    # Ctrl-C also stops the members. With asyncio's handler, that would look like a failure.
+    # Ctrl-C also stops a running kvctl. With asyncio's handler, that would look like a failure.
     signal.signal(signal.SIGINT, _interrupted)
     console.print("[bold]kvcluster[/bold]: three members on 127.0.0.1\n")
     begun_s = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="kvcluster-demo-") as directory:
-        root = Path(directory)
-        (root / "restored").mkdir()
-        cluster = ClusterProcesses(root, 3, token="demo")
-        restored = ClusterProcesses(root / "restored", 1, token="restored")
+    with (
+        contextlib.closing(LocalCluster(3)) as cluster,
+        contextlib.closing(LocalCluster(flags={"initial-cluster-token": "restored"})) as restored,
+    ):
         try:
-            show(root, cluster, restored)
+            show(cluster, restored)
         except KeyboardInterrupt:
             sys.exit("\nInterrupted; stopping the members.")
         except Exception as failure:
@@ -212,9 +210,6 @@ def main() -> None:
                 if members[0].log_text:
                     members.print_logs()
             sys.exit(1)
-        finally:
-            cluster.stop()
-            restored.stop()
     console.print(f"\n[bold green]Everything worked[/bold green], in {time.monotonic() - begun_s:.1f} s.")
 
 

@@ -15,18 +15,16 @@ import random
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from pathlib import Path
 
 from kvclient.aio import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import prefix
 from kvclient.txn import op_put
 from kvtest.kubernetes_samples import recorded
-from kvtest.processes import ClusterProcesses
+from kvtools.local import LocalCluster
 
 SERVICES = ("cart", "checkout", "search")
 ORDERS = 5000
@@ -100,17 +98,14 @@ async def traffic(client: Client, stop: threading.Event) -> None:
 
 
 @contextlib.contextmanager
-def demo_cluster() -> Iterator[ClusterProcesses]:
+def demo_cluster() -> Iterator[LocalCluster]:
     """Start the members, fill them, and keep the traffic running in a thread."""
 
     async def run(work: Callable[[Client], Awaitable[None]]) -> None:
         async with Client(cluster.endpoints, timeout_s=30) as client:
             await work(client)
 
-    with (
-        tempfile.TemporaryDirectory(prefix="kvcluster-ui-") as directory,
-        ClusterProcesses(Path(directory), 3, token="demo") as cluster,
-    ):
+    with LocalCluster(3) as cluster:
         asyncio.run(run(fill))
         stop = threading.Event()
         thread = threading.Thread(target=asyncio.run, args=[run(lambda client: traffic(client, stop))])

@@ -333,6 +333,7 @@ _COMMANDS: Final = {
     "completion": ("completion:completion", "Print a completion script for your shell."),
     "defrag": ("maintenance:defrag", "Return unused disk space to the file system."),
     "del": ("kv:delete", "Delete a key or a range of keys."),
+    "dev": ("dev:dev", "Run a cluster on this machine, with the console."),
     "downgrade": ("downgrade:downgrade", "Prepare the cluster for an older version."),
     "elect": ("lock:elect", "Take part in a leader election, or watch it."),
     "endpoint": ("endpoint:endpoint", "Show each member's status, health or hash."),

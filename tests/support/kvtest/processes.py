@@ -1,4 +1,4 @@
-"""Real members as child processes: start, kill, freeze and restart them, and read their logs.
+"""What our tests add to `kvtools.local`: forked members, TLS, other servers, and members that join.
 
 The server is ``python -m kvnode``. The environment variable ``KVTEST_SERVER`` may name another program with
 the same flags, such as etcd. If a test behaves strangely with kvnode, running it on etcd shows whether kvnode
@@ -8,29 +8,27 @@ All functions are synchronous and wait by polling until a deadline. Coroutines s
 ``asyncio.to_thread``.
 """
 
-import atexit
-import contextlib
-import http.client
 import os
 import re
-import shutil
-import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Self
+from typing import IO
 
 import grpc
 from kvnode.pb import rpc_pb2
 from kvtest import forks
-from kvtest.ports import free_port
+from kvtest.ports import free_ports
+from kvtools.local.member import START_TIMEOUT_S, Member, Process, wait_until
+from kvtools.local.members import Members
+from kvtools.local.ports import LOOPBACK
 
 __all__ = [
+    "START_TIMEOUT_S",
     "ClusterProcesses",
     "MemberFiles",
     "MemberProcess",
@@ -39,15 +37,8 @@ __all__ = [
     "wait_until",
 ]
 
-#: Deadline for things that take a second or two on an idle machine, but longer on a busy one.
-START_TIMEOUT_S = 60.0
 _KVNODE = (sys.executable, "-m", "kvnode")
-_LOOPBACK = "127.0.0.1"
-_POLL_S = 0.02
 _COMPACTED = re.compile(r"compacted the log up to index (\d+)")
-_LOG_TAIL_LINES = 60
-
-_running: set["MemberProcess"] = set()
 
 
 def server_command() -> tuple[str, ...]:
@@ -61,15 +52,6 @@ def is_real_etcd() -> bool:
     return Path(server_command()[0]).name == "etcd"
 
 
-def wait_until(condition: Callable[[], bool], *, what: str, timeout_s: float = START_TIMEOUT_S) -> None:
-    """Return once ``condition()`` holds. After ``timeout_s``, raise a TimeoutError that names ``what``."""
-    deadline_s = time.monotonic() + timeout_s
-    while not condition():
-        if time.monotonic() >= deadline_s:
-            raise TimeoutError(f"not within {timeout_s:g} s: {what}")
-        time.sleep(_POLL_S)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberFiles:
     """TLS files of one member, used for both its client and its peer side."""
@@ -79,12 +61,8 @@ class MemberFiles:
     key_file: Path
 
 
-class MemberProcess:
-    """One member: its addresses, its flags, and its process while it runs.
-
-    The addresses and the data directory stay the same after a restart. ``flags`` are read at every start, so
-    a test may change them in between.
-    """
+class MemberProcess(Member):
+    """A member that inherits the test's environment, and is asked over gRPC."""
 
     def __init__(
         self,
@@ -94,34 +72,15 @@ class MemberProcess:
         flags: Mapping[str, str] | None = None,
         tls: MemberFiles | None = None,
         command: Sequence[str] | None = None,
-        host: str = _LOOPBACK,
+        host: str = LOOPBACK,
     ) -> None:
-        scheme = "https" if tls else "http"
         # A member with its own host can use the default ports.
-        ports = (free_port(), free_port(), free_port()) if host == _LOOPBACK else (2379, 2380, 2381)
-        self.name = name
-        self.host = host
-        self.data_dir = directory / f"{name}.data"
-        self.log_path = directory / f"{name}.log"
-        self.client_url = f"{scheme}://{host}:{ports[0]}"
-        self.peer_url = f"{scheme}://{host}:{ports[1]}"
-        # The metrics listener uses plain HTTP even with TLS, so that waiting needs no certificate.
-        self.metrics_port = ports[2]
+        ports = free_ports(3) if host == LOOPBACK else (2379, 2380, 2381)
+        super().__init__(name, directory, ports, host=host, scheme="https" if tls else "http")
         self.tls = tls
         self.is_reader = False
         self.command = tuple(command or server_command())
-        self.flags: dict[str, str] = {
-            "name": name,
-            "data-dir": str(self.data_dir),
-            "listen-client-urls": self.client_url,
-            "advertise-client-urls": self.client_url,
-            "listen-peer-urls": self.peer_url,
-            "initial-advertise-peer-urls": self.peer_url,
-            "listen-metrics-urls": f"http://{host}:{self.metrics_port}",
-            "initial-cluster": f"{name}={self.peer_url}",
-            "initial-cluster-state": "new",
-            "initial-cluster-token": "kvtest",
-        }
+        self.flags["initial-cluster-token"] = "kvtest"
         if tls:
             for side in ("", "peer-"):
                 self.flags[f"{side}cert-file"] = str(tls.cert_file)
@@ -129,99 +88,10 @@ class MemberProcess:
                 self.flags[f"{side}trusted-ca-file"] = str(tls.ca_file)
                 self.flags[f"{side}client-cert-auth"] = "true"
         self.flags.update(flags or {})
-        self.process: subprocess.Popen[bytes] | forks.ForkedMember | None = None
-
-    # -- process ---------------------------------------------------------------
-
-    @property
-    def is_running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
-    @property
-    def pid(self) -> int:
-        return self._live().pid
-
-    @property
-    def returncode(self) -> int | None:
-        """Exit code of the last run; None while the process runs or before the first run."""
-        return self.process.poll() if self.process else None
-
-    def start(self) -> None:
-        """Start the process and return at once. `wait_serving` waits until it serves."""
-        if self.is_running:
-            raise RuntimeError(f"{self.name} already runs")
-        argv = [*self.command, *(f"--{flag}={value}" for flag, value in self.flags.items())]
-        with self.log_path.open("ab") as log:
-            log.write(f"--- start: {' '.join(argv)}\n".encode())
-            log.flush()
-            if forks.is_wanted and self.command == _KVNODE:
-                self.process = forks.ForkedMember(argv[len(_KVNODE) :], self.log_path)
-            else:
-                self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        _running.add(self)
-
-    def terminate(self, timeout_s: float = START_TIMEOUT_S) -> int:
-        """Send SIGTERM and return the exit code. Raise TimeoutError if the process doesn't end in time."""
-        self._live().send_signal(signal.SIGTERM)
-        return self.wait_exit(timeout_s)
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait for the end. Does nothing if the process doesn't run."""
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-        _running.discard(self)
-
-    def wait_exit(self, timeout_s: float = START_TIMEOUT_S) -> int:
-        """Wait until the process ends by itself, and return its exit code."""
-        if self.process is None:
-            raise RuntimeError(f"{self.name} was never started")
-        try:
-            code = self.process.wait(timeout_s)
-        except subprocess.TimeoutExpired as error:
-            raise TimeoutError(f"{self.name} still runs after {timeout_s:g} s") from error
-        _running.discard(self)
-        return code
-
-    def restart(self, *, timeout_s: float = START_TIMEOUT_S, is_clean: bool = False) -> None:
-        """Kill the process (with SIGTERM if ``is_clean``), restart it with the same data, and wait for it."""
-        if self.is_running:
-            if is_clean:
-                self.terminate()
-            else:
-                self.kill()
-        self.start()
-        self.wait_serving(timeout_s)
-
-    def pause(self) -> None:
-        """Send SIGSTOP: connections stay open, but get no answers."""
-        self._live().send_signal(signal.SIGSTOP)
-
-    def resume(self) -> None:
-        """Send SIGCONT, to end `pause`."""
-        self._live().send_signal(signal.SIGCONT)
-
-    def wipe(self) -> None:
-        """Delete the data directory of a stopped member."""
-        if self.is_running:
-            raise RuntimeError(f"{self.name} still runs")
-        shutil.rmtree(self.data_dir, ignore_errors=True)
-
-    # -- requests and log ------------------------------------------------------
-
-    def wait_serving(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until /health is true: the member has a leader and serves linearizable reads."""
-        self._wait(self._is_healthy, "serves", timeout_s)
 
     def wait_ready(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until /readyz passes. For a reader, that means that it has caught up."""
-
-        def is_ready() -> bool:
-            with contextlib.suppress(OSError, http.client.HTTPException):
-                return self.http_get("/readyz")[0] == 200
-            return False
-
-        self._wait(is_ready, "is ready", timeout_s)
+        self._wait(lambda: self.passes("/readyz"), "is ready", timeout_s)
 
     def wait_listening(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until the client port accepts connections, even if there is no leader."""
@@ -235,26 +105,13 @@ class MemberProcess:
 
         self._wait(says_so, "has no leader", START_TIMEOUT_S)
 
-    def wait_knowing(self, client_urls: set[str], timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until the member lists these URLs, unless it refuses us for lack of a login or certificate."""
-
-        def lists_them() -> bool:
-            try:
-                return client_urls <= self._listed_client_urls(timeout_s=5.0)
-            except grpc.RpcError as error:
-                return error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
-
-        self._wait(lists_them, f"lists the client URLs {sorted(client_urls)}", timeout_s)
-
-    def http_get(self, path: str, *, timeout_s: float = 30.0) -> tuple[int, str]:
-        """Send a GET request to the metrics listener. Return status and body."""
-        connection = http.client.HTTPConnection(self.host, self.metrics_port, timeout=timeout_s)
+    def leads(self) -> bool:
+        """Whether the member believes that it leads, even without a quorum."""
         try:
-            connection.request("GET", path)
-            response = connection.getresponse()
-            return response.status, response.read().decode()
-        finally:
-            connection.close()
+            status = self.status(timeout_s=1.0)
+        except grpc.RpcError:
+            return False
+        return status.leader != 0 and status.leader == status.header.member_id
 
     def status(self, *, timeout_s: float = 30.0) -> rpc_pb2.StatusResponse:
         """Call Maintenance.Status. Raises grpc.RpcError if the member doesn't answer."""
@@ -290,19 +147,10 @@ class MemberProcess:
             return set()
 
     @property
-    def log_text(self) -> str:
-        """Everything that the process wrote to stdout and stderr, in all its runs."""
-        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
-
-    @property
     def compacted_index(self) -> int:
         """The last index that the member has removed from its Raft log, according to its output, or 0."""
         found = _COMPACTED.findall(self.log_text)
         return int(found[-1]) if found else 0
-
-    @property
-    def log_tail(self) -> str:
-        return "\n".join(self.log_text.splitlines()[-_LOG_TAIL_LINES:])
 
     # -- private ---------------------------------------------------------------
 
@@ -316,28 +164,16 @@ class MemberProcess:
             response = call(rpc_pb2.MemberListRequest(linearizable=False), timeout=timeout_s)
         return {url for member in response.members for url in member.clientURLs}
 
-    def _live(self) -> subprocess.Popen[bytes] | forks.ForkedMember:
-        if self.process is None or self.process.poll() is not None:
-            raise RuntimeError(f"{self.name} does not run")
-        return self.process
-
-    def _wait(self, condition: Callable[[], bool], verb: str, timeout_s: float) -> None:
-        def settled() -> bool:
-            if self.returncode is not None:
-                raise RuntimeError(f"{self.name} exited with {self.returncode}; its log:\n{self.log_tail}")
-            return condition()
-
+    def _lists(self, client_urls: set[str]) -> bool:
         try:
-            wait_until(settled, what=f"{self.name} {verb}", timeout_s=timeout_s)
-        except TimeoutError as error:
-            raise TimeoutError(f"{error}; its log:\n{self.log_tail}") from None
+            return client_urls <= self._listed_client_urls(timeout_s=5.0)
+        except grpc.RpcError as error:
+            return error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
 
-    def _is_healthy(self) -> bool:
-        try:
-            status, _ = self.http_get("/health", timeout_s=30.0)
-        except (OSError, http.client.HTTPException):
-            return False
-        return status == 200
+    def _spawn(self, argv: Sequence[str], log: IO[bytes]) -> Process:
+        if forks.is_wanted and self.command == _KVNODE:
+            return forks.ForkedMember(argv[len(_KVNODE) :], self.log_path)
+        return subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def _accepts(self) -> bool:
         port = int(self.client_url.rpartition(":")[2])
@@ -354,7 +190,7 @@ class MemberProcess:
         return grpc.secure_channel(target, credentials)
 
 
-class ClusterProcesses:
+class ClusterProcesses(Members[MemberProcess]):
     """Members m1 to mN of one cluster, each with its own ports and data directory.
 
     As a context manager it starts them, waits until all serve, and kills them at the end. If the block raised
@@ -376,42 +212,7 @@ class ClusterProcesses:
         self._tls = tls
         self._command = command
         self._made = 0
-        self.members: list[MemberProcess] = []
-        for _ in range(size):
-            self._make()
-        everyone = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
-        for member in self.members:
-            member.flags["initial-cluster"] = everyone
-
-    @property
-    def endpoints(self) -> list[str]:
-        return [member.client_url for member in self.members]
-
-    def __getitem__(self, position: int) -> MemberProcess:
-        return self.members[position]
-
-    def __iter__(self) -> Iterator[MemberProcess]:
-        return iter(self.members)
-
-    def __len__(self) -> int:
-        return len(self.members)
-
-    def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Start every member that doesn't run, and wait until all serve."""
-        for member in self.members:
-            if not member.is_running:
-                member.start()
-        for member in self.members:
-            member.wait_serving(timeout_s)
-        # A member may serve before the others know its client URL. No test is about that, so wait.
-        everyone = {url for each in self.members for url in each.flags["advertise-client-urls"].split(",")}
-        for member in self.members:
-            member.wait_knowing(everyone, timeout_s)
-
-    def stop(self) -> None:
-        """Kill all running members, including frozen ones."""
-        for member in self.members:
-            member.kill()
+        super().__init__(self._make() for _ in range(size))
 
     def new_member(self) -> MemberProcess:
         """Create another member that will join the cluster (``initial-cluster-state=existing``).
@@ -420,6 +221,7 @@ class ClusterProcesses:
         it calls ``start()`` and ``wait_serving()``, or ``wait_listening()`` for a learner.
         """
         member = self._make()
+        self.members.append(member)
         member.flags["initial-cluster-state"] = "existing"
         member.flags["initial-cluster"] = ",".join(f"{m.name}={m.peer_url}" for m in self.members)
         return member
@@ -454,45 +256,9 @@ class ClusterProcesses:
                 raise
         return True
 
-    def leader(self, timeout_s: float = START_TIMEOUT_S) -> MemberProcess:
-        """Wait until a member reports that it leads, and return it."""
-        found: list[MemberProcess] = []
-
-        def one_leads() -> bool:
-            for member in self.members:
-                if not member.is_running:
-                    continue
-                with contextlib.suppress(grpc.RpcError):
-                    status = member.status(timeout_s=1.0)
-                    if status.leader != 0 and status.leader == status.header.member_id:
-                        found.append(member)
-                        return True
-            return False
-
-        wait_until(one_leads, what="a member leads", timeout_s=timeout_s)
-        return found[0]
-
     def followers(self) -> list[MemberProcess]:
         """Running members other than the leader and the readers."""
-        leader = self.leader()
-        return [
-            each for each in self.members if each is not leader and each.is_running and not each.is_reader
-        ]
-
-    def print_logs(self) -> None:
-        """Print the end of each log. In a fixture's teardown, pytest shows it only for a failed test."""
-        for member in self.members:
-            state = "running" if member.is_running else f"exit {member.returncode}"
-            print(f"===== log of {member.name} ({member.client_url}, {state})\n{member.log_tail}")
-
-    def __enter__(self) -> Self:
-        try:
-            self.start()
-        except BaseException:
-            self.print_logs()
-            self.stop()
-            raise
-        return self
+        return [each for each in super().followers() if not each.is_reader]
 
     def __exit__(self, exc_type: type[BaseException] | None, *exc_info: object) -> None:
         if exc_type is not None:
@@ -501,15 +267,6 @@ class ClusterProcesses:
 
     def _make(self) -> MemberProcess:
         self._made += 1
-        member = MemberProcess(
+        return MemberProcess(
             f"m{self._made}", self.directory, flags=self._flags, tls=self._tls, command=self._command
         )
-        self.members.append(member)
-        return member
-
-
-@atexit.register
-def _kill_leftovers() -> None:
-    """Kill all servers that are left when a test run is interrupted."""
-    for member in list(_running):
-        member.kill()

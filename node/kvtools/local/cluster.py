@@ -1,0 +1,142 @@
+"""`LocalCluster`: members together with their folder, their ports and their clients."""
+
+import fcntl
+import json
+import os
+import shutil
+import tempfile
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvtools.local.leftovers import LEFTOVERS
+from kvtools.local.member import Member
+from kvtools.local.members import Members
+from kvtools.local.ports import free_port, release_port, reserve_port
+
+if TYPE_CHECKING:
+    from kvclient.sync import Client
+    from kvclient.tokens import Credentials
+
+__all__ = ["LocalCluster"]
+
+#: Has the client, peer and metrics port of each member.  Members find each other only at their old ports.
+_PORTS_FILE: Final = "ports.json"
+_MAX_SIZE: Final = 9
+_MAX_PORT: Final = 65535
+
+
+class LocalCluster(Members[Member]):
+    """A cluster of real members on 127.0.0.1.  Use it in a ``with`` block, or call `start` and `close`.
+
+    ``cluster[0]`` is its first `Member`.  No member outlives this process, even if that is killed.
+    """
+
+    def __init__(
+        self,
+        size: int | None = None,
+        directory: str | os.PathLike[str] | None = None,
+        *,
+        port: int | None = None,
+        flags: Mapping[str, str] | None = None,
+    ) -> None:
+        """
+        Args:
+            size: The number of members.  The default is 1, or as many as ``directory`` has.
+            directory: Keeps the data, the logs and the ports for the next run.  The default is a temporary
+                folder.
+            port: The client port of the first member; the others get the next ones.  The default is free
+                ports.
+            flags: More flags of kvnode, such as ``{"quota-backend-bytes": "1000000"}``.
+        Raises:
+            ValueError: An argument is out of range, or ``directory`` has a cluster of another size.
+            RuntimeError: The folder or a port is in use.
+        """
+        _check_range("the number of members", size, _MAX_SIZE)
+        self._pid = os.getpid()
+        self._clients = ExitStack()
+        with ExitStack() as self._resources:
+            self.directory = self._temporary_folder() if directory is None else self._locked(Path(directory))
+            ports = self._reserve_ports(size, port)
+            super().__init__(Member(f"m{n}", self.directory, each) for n, each in enumerate(ports, 1))
+            for member in self.members:
+                member.flags.update({name.lstrip("-"): value for name, value in (flags or {}).items()})
+            self._resources = self._resources.pop_all()
+
+    def client(self, *, credentials: "Credentials | None" = None, timeout_s: float = 30.0) -> "Client":
+        """Return a new client of all members.  It is closed with the cluster."""
+        from kvclient.sync import Client  # Users of other clients don't pay for this import.
+
+        # Unless there is another member to try, a slow connection is no reason to give up.
+        dial_timeout_s = timeout_s if len(self) == 1 else timeout_s / 6
+        return self._clients.enter_context(
+            Client(
+                self.endpoints, credentials=credentials, timeout_s=timeout_s, dial_timeout_s=dial_timeout_s
+            )
+        )
+
+    def close_clients(self) -> None:
+        """Close all clients that `client` has returned."""
+        self._clients.close()
+
+    def close(self) -> None:
+        """Close the clients, kill the members, and delete a temporary folder."""
+        if self._pid == os.getpid():  # A forked child leaves all that to its parent.
+            with self._resources:
+                self._resources.callback(self.stop)
+                self.close_clients()
+
+    def _temporary_folder(self) -> Path:
+        folder = Path(tempfile.mkdtemp(prefix="kvcluster-"))
+        self._resources.callback(LEFTOVERS.discard, self)
+        self._resources.callback(shutil.rmtree, folder, ignore_errors=True)
+        LEFTOVERS.add(self, folder)
+        return folder
+
+    def _locked(self, folder: Path) -> Path:
+        folder.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(folder, os.O_RDONLY)
+        self._resources.callback(os.close, descriptor)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise RuntimeError(f"another cluster is using the folder {folder}") from None
+        return folder.absolute()
+
+    def _reserve_ports(self, size: int | None, first_port: int | None) -> list[list[int]]:
+        path = self.directory / _PORTS_FILE
+        saved = _read_ports(path)
+        if saved and size not in (None, len(saved)):
+            raise ValueError(f"the cluster in {self.directory} has the size {len(saved)}, not {size}")
+        wanted = saved or [[0, 0, 0] for _ in range(size or 1)]
+        _check_range("the port", first_port, _MAX_PORT + 1 - len(wanted))
+        if first_port:
+            wanted = [[first_port + n, *each[1:]] for n, each in enumerate(wanted)]
+        ports = [[self._reserve(port) for port in each] for each in wanted]
+        if ports != saved:
+            path.write_text(json.dumps(ports))
+        return ports
+
+    def _reserve(self, port: int) -> int:
+        if port and not reserve_port(port):
+            raise RuntimeError(f"the cluster needs the port {port}, which is in use or not allowed")
+        port = port or free_port()
+        self._resources.callback(release_port, port)
+        return port
+
+
+def _read_ports(path: Path) -> list[list[int]]:
+    try:
+        return [
+            [int(client), int(peer), int(metrics)] for client, peer, metrics in json.loads(path.read_text())
+        ]
+    except FileNotFoundError:
+        return []
+    except (ValueError, TypeError):
+        raise ValueError(f"{path} must list the client, peer and metrics port of each member") from None
+
+
+def _check_range(name: str, value: int | None, highest: int) -> None:
+    if value is not None and not (isinstance(value, int) and 1 <= value <= highest):
+        raise ValueError(f"{name} must be from 1 to {highest}, not {value!r}")

@@ -1,0 +1,89 @@
+"""Starts and stops the members of one cluster together, and finds their leader."""
+
+from collections.abc import Iterable, Iterator
+from typing import Generic, Self, TypeVar
+
+from kvtools.local.member import START_TIMEOUT_S, Member, wait_until
+
+__all__ = ["Members"]
+
+M = TypeVar("M", bound=Member)
+
+
+class Members(Generic[M]):
+    """The members that found a cluster.  A ``with`` block starts them, and kills them at its end."""
+
+    def __init__(self, members: Iterable[M]) -> None:
+        self.members = list(members)
+        everyone = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
+        for member in self.members:
+            member.flags["initial-cluster"] = everyone
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The client URLs of all members, for any etcd client."""
+        return [member.client_url for member in self.members]
+
+    def __getitem__(self, position: int) -> M:
+        return self.members[position]
+
+    def __iter__(self) -> Iterator[M]:
+        return iter(self.members)
+
+    def __len__(self) -> int:
+        return len(self.members)
+
+    def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Start every member that doesn't run, and wait until all serve."""
+        for member in self.members:
+            if not member.is_running:
+                member.start()
+        for member in self.members:
+            member.wait_serving(timeout_s)
+        # A member may serve before the others know its client URL. A client would then find too few.
+        everyone = {url for each in self.members for url in each.flags["advertise-client-urls"].split(",")}
+        for member in self.members:
+            member.wait_knowing(everyone, timeout_s)
+
+    def stop(self) -> None:
+        """Kill all running members, including frozen ones."""
+        for member in self.members:
+            member.kill()
+
+    def close(self) -> None:
+        self.stop()
+
+    def leader(self, timeout_s: float = START_TIMEOUT_S) -> M:
+        """Wait until a member leads, and return it."""
+        found: M | None = None
+
+        def one_leads() -> bool:
+            nonlocal found
+            found = next((each for each in self.members if each.is_running and each.leads()), None)
+            return found is not None
+
+        wait_until(one_leads, what="a member leads", timeout_s=timeout_s)
+        assert found is not None
+        return found
+
+    def followers(self) -> list[M]:
+        """Return the running members other than the leader."""
+        leader = self.leader()
+        return [each for each in self.members if each is not leader and each.is_running]
+
+    def print_logs(self) -> None:
+        """Print the end of each log. In a fixture's teardown, pytest shows it only for a failed test."""
+        for member in self.members:
+            state = "running" if member.is_running else f"exit {member.returncode}"
+            print(f"===== log of {member.name} ({member.client_url}, {state})\n{member.log_tail}")
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException as error:
+            self.__exit__(type(error))
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,58 @@
+"""A program that waits until its parent has ended, and then kills its members and deletes their folders.
+
+Its input has NUL-terminated entries: the absolute path of a folder, or the `identity` of a process.
+A member can't do this itself, because it may be frozen.  Linux's parent-death signal would already come at
+the end of the thread that has started the member.
+"""
+
+import os
+import select
+import sys
+import time
+
+__all__ = ["identity"]
+
+_POLL_S = 1.0
+
+
+def identity(pid: int) -> bytes:
+    """Return a running process's ID and start time, which no later process has.  Empty if it has ended."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            fields = file.read().rpartition(b")")[2].split()
+    except OSError:
+        return b""
+    return b"%d %s" % (pid, fields[19]) if fields and fields[0] != b"Z" else b""
+
+
+def _read_entries(parent: int) -> list[bytes]:
+    received = b""
+    while True:
+        if select.select([0], [], [], _POLL_S)[0]:
+            if not (piece := os.read(0, 65536)):
+                break
+            received += piece
+        elif os.getppid() != parent:  # A process that C code has forked keeps the pipe open.
+            break
+    return received.split(b"\0")[:-1]
+
+
+def _reap(entries: list[bytes]) -> None:
+    # Imported late, because a parent that cleans up by itself kills this program.
+    import contextlib
+    import shutil
+    import signal
+
+    processes = {entry: int(entry.split()[0]) for entry in entries if entry[:1].isdigit()}
+    while running := [pid for entry, pid in processes.items() if identity(pid) == entry]:
+        for pid in running:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        time.sleep(0.01)
+    for entry in entries:
+        if entry.startswith(b"/"):
+            shutil.rmtree(os.fsdecode(entry), ignore_errors=True)
+
+
+if __name__ == "__main__":
+    _reap(_read_entries(int(sys.argv[1])))

@@ -1,0 +1,81 @@
+"""Lets the tests of one process share clusters, because emptying one is much faster than starting one."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kvtools.local import LocalCluster, Member
+from kvtools.local.member import NO_ANSWER
+
+__all__ = ["Pool"]
+
+# Without fsync, only a crash of the machine loses data; a killed member doesn't.
+_FLAGS: Final = {"unsafe-no-fsync": "true", "bcrypt-cost": "4"}
+_CALLED: Final = re.compile(
+    r'grpc_server_started_total\{grpc_method="(\w+)",grpc_service="\S+?(\w+)".* [1-9]'
+)
+#: Services and methods that change only keys and leases.  After any other call, the cluster is replaced.
+_HARMLESS: Final = {"KV", "Watch", "Lease", "Lock", "Election", "Health", "History", "MemberList", "Status"}
+_ALL_KEYS: Final = {"key": "AA==", "range_end": "AA=="}
+#: Revoking more leases than this takes longer than a start.
+_MAX_LEASES: Final = 300
+
+
+class Pool:
+    """Keeps one cluster of each size."""
+
+    def __init__(self) -> None:
+        self._clusters: dict[int, tuple[LocalCluster, object]] = {}
+
+    def lend(self, size: int) -> Iterator[LocalCluster]:
+        """Yield an empty cluster for one test."""
+        cluster, setup = self._clusters.get(size, (None, None))
+        if cluster is None or _setup_of(cluster) != setup or not _try_to_empty(cluster):
+            if cluster is not None:
+                cluster.close()
+            cluster = LocalCluster(size, flags=_FLAGS).__enter__()
+            self._clusters[size] = cluster, _setup_of(cluster)
+        yield cluster
+        cluster.close_clients()
+
+    def close(self) -> None:
+        for cluster, _ in self._clusters.values():
+            cluster.close()
+
+
+def _setup_of(cluster: LocalCluster) -> object:
+    return [(each.process, each.is_running, each.is_paused, dict(each.flags)) for each in cluster]
+
+
+def _try_to_empty(cluster: LocalCluster) -> bool:
+    """Delete all keys, leases and history.  Return False if the cluster would still differ from a new one."""
+    first = cluster[0]
+    try:
+        if not all(map(_got_only_harmless_calls, cluster)):
+            return False
+        # The write comes first, so that this member has applied all earlier grants.
+        revision = first.post("/v3/kv/deleterange", _ALL_KEYS)["header"]["revision"]
+        leases = first.post("/v3/lease/leases", {}).get("leases", ())
+        if len(leases) > _MAX_LEASES:
+            return False
+        for lease in leases:
+            first.post("/v3/lease/revoke", lease)
+        _forget_history(first, int(revision))
+    except (RuntimeError, *NO_ANSWER):
+        return False
+    # The probe fails after an alarm.  Its linearizable read also makes each member catch up.
+    return all(member.passes("/health") for member in cluster)
+
+
+def _forget_history(member: Member, revision: int) -> None:
+    if revision > 1:
+        try:
+            member.post("/v3/kv/compaction", {"revision": revision})
+        except RuntimeError as error:
+            if "mvcc: required revision has been compacted" not in str(error):  # etcd's protocol
+                raise
+
+
+def _got_only_harmless_calls(member: Member) -> bool:
+    calls = _CALLED.findall(member.http_get("/metrics")[1])
+    return all(_HARMLESS.intersection(names) for names in calls)

@@ -1,0 +1,58 @@
+"""The fixtures, in a test suite of a user."""
+
+import os
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+from kvtest.documents import ROOT
+
+(PLUGIN,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"][
+    "pytest11"
+].values()
+
+SUITE = """
+import sys, pytest
+pids = []
+
+def test_the_plugin_imports_nothing():
+    assert not {"grpc", "kvclient", "kvnode", "kvtools.local"} & set(sys.modules)
+
+def test_leaves_keys_and_a_lock(kvcluster, kvcluster_client):
+    pids.append(kvcluster[0].pid)
+    assert kvcluster_client.put(b"\\0", "v") == 2
+    assert kvcluster_client.lock("lock").acquire()
+
+@pytest.mark.parametrize("turn", range(2))
+def test_gets_the_same_member_empty(kvcluster, kvcluster_client, turn):
+    assert [kvcluster[0].pid] == pids
+    assert kvcluster_client.get_prefix("") == []
+    assert "leases" not in kvcluster[0].post("/v3/lease/leases", {})
+    with pytest.raises(Exception, match="compacted"):
+        kvcluster_client.get(b"\\0", revision=2)
+
+def test_leaves_a_role(kvcluster):
+    kvcluster[0].post("/v3/auth/role/add", {"name": "left"})
+
+def test_finds_no_role_and_leaves_a_frozen_member(kvcluster):
+    assert "roles" not in kvcluster[0].post("/v3/auth/role/list", {})
+    kvcluster[0].pause()
+
+def test_a_killed_member_keeps_its_writes(kvcluster):
+    kvcluster.client().put("k", "v")
+    kvcluster[0].restart()
+    assert kvcluster.client().get("k").text == "v"
+"""
+
+
+def test_each_test_gets_an_empty_cluster_whatever_the_last_one_left(tmp_path: Path) -> None:
+    (tmp_path / "test_suite.py").write_text(SUITE)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", PLUGIN, "-W", "error", "-c", os.devnull, "--rootdir=.", "."],
+        cwd=tmp_path,
+        env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""},
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    assert (done.returncode, "7 passed" in done.stdout) == (0, True), done.stdout
