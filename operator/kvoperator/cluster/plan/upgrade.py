@@ -55,13 +55,22 @@ def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Up
     if observed.status.cluster_id is None or is_copy(observed):
         return None
     wanted_hash = spec_hash(spec, images, observed.annotations.get(names.ANNOTATION_RESTARTED_AT, ""))
+    working = _working_image(observed)
     if known is None:
+        if workload is not None and working and wanted in (workload.image, working):
+            # The status was lost in the middle of a rollout.
+            return Upgrade(
+                old_image=working, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT
+            )
         if workload is None or workload.image in ("", wanted):
             return None
         # If the hash is right, somebody else has changed the template's image.
         if wanted_hash in (workload.spec_hash, *(pod.spec_hash for pod in observed.pods)):
             return None
-        return Upgrade(old_image=workload.image, new_image=wanted, attempt=attempt)
+        return Upgrade(old_image=working or workload.image, new_image=wanted, attempt=attempt)
+    if working == wanted and known.has_failed and workload is not None and workload.image == known.old_image:
+        # Going back doesn't help, and all members that serve have the wanted image.
+        return Upgrade(old_image=wanted, new_image=wanted, attempt=attempt, phase=UpgradePhase.ROLLING_OUT)
     fresh = Upgrade(old_image=known.old_image, new_image=wanted, attempt=attempt)
     if known.phase is UpgradePhase.ROLLING_OUT:
         # A correction in the middle of a rollout needs no second snapshot, and can't wait for good health.
@@ -75,6 +84,13 @@ def current_upgrade(spec: ClusterSpec, observed: Observed, images: Images) -> Up
         # An old status was restored. The members must not go back to the image that it names.
         return replace(found, phase=UpgradePhase.ROLLING_OUT)
     return found
+
+
+def _working_image(observed: Observed) -> str:
+    """The image of all ready pods, if the template has another one with which no pod runs."""
+    tried = [pod for pod in observed.pods if observed.workload and pod.image == observed.workload.image]
+    ready = {pod.image for pod in observed.pods if pod.is_ready and pod.is_running}
+    return ready.pop() if len(ready) == 1 and tried and all(map(_is_broken, tried)) else ""
 
 
 def spec_during(upgrade: Upgrade | None, spec: ClusterSpec) -> ClusterSpec:
