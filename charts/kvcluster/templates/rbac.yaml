@@ -40,6 +40,10 @@ metadata:
     {{- include "kvcluster.labels" . | nindent 4 }}
 rules:
   {{- include "kvcluster.rules" . | nindent 2 }}
+  # For the zones of the members' nodes.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -13,6 +13,7 @@ _HELP: Final = {
     "next_seconds": "When the next snapshot is due, in seconds since the epoch.",
     "earliest_seconds": "The earliest time that can be restored, in seconds since the epoch.",
     "lag_seconds": "The age of the oldest change that a continuous backup may lack.",
+    "at_risk_seconds": "The age of the latest state that can be restored. Missing if there may be none.",
     "gaps": "Periods within the window of a continuous backup that can't be restored.",
 }
 

@@ -11,6 +11,7 @@ from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import KubeApi, Labels, ResourceType
+from kvoperator.clients.zones import Zones
 from kvoperator.model.auth import AuthStatus
 from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.status import Images
@@ -41,6 +42,8 @@ class Tools:
     guard: Guard
     default_images: Images
     operator_namespace: str = "kvcluster-system"
+    lease_name: str = "kvcluster"
+    zones: Zones = field(default_factory=Zones)
     consent: ConsentPolicy = field(default_factory=ConsentPolicy)
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time

@@ -95,7 +95,7 @@ class ResourceType:
     def path(self, namespace: str | None, name: str | None = None, subresource: str = "") -> str:
         """The path of an object, or of all objects in a namespace or everywhere."""
         path = "/api/v1" if self.api_version == "v1" else f"/apis/{self.api_version}"
-        if namespace is not None:
+        if namespace:
             path += f"/namespaces/{quote(namespace)}"
         path += f"/{self.plural}"
         if name is not None:

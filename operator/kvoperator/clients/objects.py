@@ -8,6 +8,7 @@ from kvoperator.clients.pod_state import PodState
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
 from kvoperator.model.observed import (
+    LABEL_ZONE,
     ClusterId,
     MemberId,
     ObservedClaim,
@@ -55,6 +56,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         ordinal=ordinal,
         phase=status.get("phase") or "Pending",
         image=_member_image(pod["spec"]),
+        node=pod["spec"].get("nodeName") or "",
+        zone=labels.get(LABEL_ZONE, ""),
         is_ready=state.is_ready,
         is_terminating=state.is_terminating,
         is_running=state.main.is_running,

@@ -9,7 +9,8 @@ from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import FollowReason
 from kvoperator.model.readers import ReadersReason
-from kvoperator.model.status import ClusterStatus
+from kvoperator.model.risk import CONFIRM_S, RedundancyCondition, RiskReason
+from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 
 __all__ = ["write_status"]
 
@@ -18,7 +19,12 @@ _UNREPORTED: Final = (
     ConditionType.PEERS_PROTECTED,
     ConditionType.PROGRESSING,
     ConditionType.READY,
+    *RedundancyCondition,
 )
+_ALWAYS_REPORTED: Final = (RiskReason.SHARED_NODE, RiskReason.SHARED_ZONE)
+"""Redundancy ends with each restart, which is worth no Event. A bad placement lasts."""
+_OTHER_LEASE_S: Final = 15.0
+"""Two operators with different Leases must not answer each other's writes at once."""
 _GOOD_WHEN_FALSE: Final = (ConditionType.DEGRADED, ConditionType.SPEC_INVALID)
 _NORMAL_REASONS: Final = (
     Reason.BOOTSTRAPPING,
@@ -39,9 +45,15 @@ _NORMAL_REASONS: Final = (
 
 
 async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -> None:
-    """Write the status if it has changed."""
+    """Write the status if it has changed, or if it is time to confirm it."""
     before: dict[str, Any] = cluster.get("status") or {}
-    patch = merge_patch(before, status.to_json())
+    stamp = {key: before[key] for key in ("checkTime", "operatorLease") if key in before}
+    patch = merge_patch(before, stamp | status.to_json())
+    if status.checked_s is not None:
+        lease = f"{tools.operator_namespace}/{tools.lease_name}"
+        age_s = abs(status.checked_s - from_timestamp(stamp.get("checkTime")))
+        if patch or age_s >= (CONFIRM_S if stamp.get("operatorLease") == lease else _OTHER_LEASE_S):
+            patch |= {"checkTime": to_timestamp(status.checked_s), "operatorLease": lease}
     if not patch:
         return
     metadata = cluster["metadata"]
@@ -64,7 +76,8 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> list[Eve
     normal = _NORMAL_REASONS if status.voters is None else (*_NORMAL_REASONS, Reason.TERMINATING)
     events = []
     for condition in status.conditions:
-        if condition.type in _UNREPORTED:
+        is_placement = condition.type != ConditionType.READY and condition.reason in _ALWAYS_REPORTED
+        if condition.type in _UNREPORTED and not is_placement:
             continue
         is_good_when = condition.type not in _GOOD_WHEN_FALSE
         is_good = condition.status == (ConditionStatus.TRUE if is_good_when else ConditionStatus.FALSE)

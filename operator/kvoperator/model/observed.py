@@ -7,7 +7,7 @@ can report a member as unhealthy, by an exit code or a container that doesn't ru
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
-from typing import Any, NewType
+from typing import Any, Final, NewType
 
 from kvoperator.model.causes import Cause
 from kvoperator.model.inspection import Inspection
@@ -17,6 +17,7 @@ from kvoperator.model.transport import ObservedTls, Transport
 from kvoperator.model.upgrade import UpgradeFacts
 
 __all__ = [
+    "LABEL_ZONE",
     "ChildKind",
     "ClusterId",
     "ContainerExit",
@@ -34,6 +35,8 @@ __all__ = [
     "SnapshotSource",
     "hex_id",
 ]
+
+LABEL_ZONE: Final = "topology.kubernetes.io/zone"
 
 MemberId = NewType("MemberId", int)
 ClusterId = NewType("ClusterId", int)
@@ -91,6 +94,9 @@ class ObservedPod:
     phase: str
     image: str = ""
     """The member's image."""
+    node: str = ""
+    zone: str = ""
+    """Empty if it is unknown."""
     is_ready: bool = False
     is_terminating: bool = False
     is_running: bool = False

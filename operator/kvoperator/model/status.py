@@ -133,6 +133,11 @@ class ClusterStatus:
     operation: Operation | None = None
     operation_target: str = ""
     upgrade: Upgrade | None = None
+    survives: str = ""
+    writes_at_risk: str = ""
+    voter_zones: int | None = None
+    checked_s: float | None = None
+    """When the pass asked the members; None if it didn't. It alone causes no write of the status."""
     sections: Mapping[str, Mapping[str, Any] | None] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, object]:
@@ -151,8 +156,8 @@ class ClusterStatus:
             status["learners"] = self.learners
         if self.cluster_id is not None:
             status["clusterID"] = f"{self.cluster_id:x}"
-        if self.version:
-            status["version"] = self.version
+        texts = {"version": self.version, "survives": self.survives, "writesAtRisk": self.writes_at_risk}
+        status |= {name: text for name, text in texts.items() if text}
         if self.images is not None:
             status["images"] = {"node": self.images.node, "agent": self.images.agent}
         if self.upgrade is not None:

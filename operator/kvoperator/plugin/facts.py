@@ -1,7 +1,7 @@
 """Collects what `status` shows. The user may lack the right to read anything but the KVCluster."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from cryptography import x509
@@ -12,10 +12,12 @@ from kvtools.ctl.session import CommandFailedError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
+from kvoperator.model.risk import UNKNOWN
 from kvoperator.model.status import to_timestamp
 from kvoperator.model.transport import Transport
 from kvoperator.plugin.advice import Problem, problems_of
-from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.cluster import Cluster, is_pod_ready
+from kvoperator.plugin.freshness import operator_runs, why_outdated
 from kvoperator.plugin.kubectl import SNAPSHOTS, USERS, Json, KubectlError, at
 from kvoperator.plugin.session import ClusterSession
 
@@ -49,27 +51,30 @@ def collect(session: ClusterSession) -> Json:
     answers: dict[str, Json] = {}
     if any(at(pod, "status", "phase") == "Running" for pod in pods.values()):
         answers = optional("members' answers", lambda: asyncio.run(_ask(session)), {})
+    has_operator = optional("operator", lambda: operator_runs(cluster), None)
+    outdated = why_outdated(cluster, has_operator=has_operator)
     members = [
-        _member(cluster, name, pods.get(name), answers.get(name, {})) for name in {**cluster.members, **pods}
+        _member(cluster, name, pods.get(name), answers.get(name, {}), is_current=outdated is None)
+        for name in {**cluster.members, **pods}
     ]
-    problems = problems_of(cluster, users, snapshots)
-    answered = [one for one in answers.values() if "revision" in one]
-    # The status stays as it is when the operator doesn't run, so the members' own answers count more.
-    serves = any(one["hasLeader"] for one in answered) if answered else cluster.holds("Available")
-    for one in members:
-        if one.get("error") and one["health"] == "Healthy":
-            problems.append(Problem("MemberError", f"{one['name']}: {one['error']}"))
-    if cluster.holds("Available") and not serves:
-        advice = "If this lasts, check that the operator runs."
-        problems.append(
-            Problem("NoLeader", "no member has a leader, but the status doesn't say so yet", advice)
-        )
+    known_pods = None if "pods" in missing else pods
+    # If members were asked in vain, only an operator that is known to run can speak for them.
+    is_trusted = outdated is None and bool(has_operator or not answers)
+    serves = _serves(cluster, known_pods, answers, trusts_status=is_trusted)
+    doubts = [*filter(None, [outdated]), *_contradictions(cluster, known_pods, answers, serves=serves)]
+    problems = [*doubts, *problems_of(cluster, users, snapshots)]
+    is_overruled = outdated or (doubts and cluster.holds("Ready"))
     succeeded = [one for one in snapshots if at(one, "status", "phase") == "Succeeded"]
     return {
         "name": cluster.name,
         "namespace": cluster.namespace,
-        "status": cluster.reason or "Unknown",
+        "status": doubts[0].reason if is_overruled else cluster.reason or UNKNOWN,
         "serves": serves,
+        "survives": UNKNOWN if doubts else cluster.status("survives") or UNKNOWN,
+        "writesAtRisk": UNKNOWN if outdated else cluster.status("writesAtRisk") or UNKNOWN,
+        "checkTime": cluster.status("checkTime"),
+        "outdated": outdated is not None,
+        "operatorRuns": has_operator,
         "clusterID": cluster.status("clusterID"),
         "version": cluster.status("version"),
         "tls": transport.client.serves_tls
@@ -92,19 +97,49 @@ def collect(session: ClusterSession) -> Json:
     }
 
 
+def _serves(
+    cluster: Cluster, pods: dict[str, Json] | None, answers: dict[str, Json], *, trusts_status: bool
+) -> bool | None:
+    """The members know best, then their pods, and then the status. None if none of them can tell."""
+    if answered := [one for one in answers.values() if "revision" in one]:
+        return any(one["hasLeader"] for one in answered)
+    if pods is not None and sum(map(is_pod_ready, pods.values())) <= (cluster.status("voters") or 0) // 2:
+        return False
+    return cluster.holds("Available") if trusts_status else None
+
+
+def _contradictions(
+    cluster: Cluster, pods: dict[str, Json] | None, answers: dict[str, Json], *, serves: bool | None
+) -> Iterator[Problem]:
+    """Where members and pods are worse than the status says."""
+    if cluster.holds("Available") and serves is False:
+        advice = "If this lasts, check that the operator runs."
+        yield Problem("NoLeader", "no member has a leader, but the status doesn't say so yet", advice)
+        return
+    for name, known in cluster.members.items():
+        error = answers.get(name, {}).get("error")
+        if pods is not None and known.get("ready") and not is_pod_ready(pods.get(name, {})):
+            error = error or "its pod is not ready"
+        if error and known.get("health") == "Healthy":
+            yield Problem("MemberError", f"{name}: {error}")
+
+
 def _snapshot(live: Json) -> Json:
     return {"name": live["metadata"]["name"], "time": at(live, "status", "completionTime")}
 
 
-def _member(cluster: Cluster, name: str, pod: Json | None, answer: Json) -> Json:
+def _member(cluster: Cluster, name: str, pod: Json | None, answer: Json, *, is_current: bool) -> Json:
     known = cluster.members.get(name, {})
-    is_leader = answer.get("isLeader", cluster.status("leader", "member") == name)
+    is_leader = answer.get("isLeader", is_current and cluster.status("leader", "member") == name)
+    health = known.get("health")
+    if not is_current or (answer and health == "Healthy"):
+        health = "Healthy" if answer.get("hasLeader") else UNKNOWN
     containers = at(pod, "status", "containerStatuses") or ()
     return {
         "name": name,
         "id": known.get("id"),
         "role": "Leader" if is_leader else known.get("role"),
-        "health": known.get("health"),
+        "health": health,
         "node": at(pod, "spec", "nodeName"),
         "restarts": next(
             (one.get("restartCount") for one in containers if one["name"] == names.CONTAINER), None

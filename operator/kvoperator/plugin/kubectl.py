@@ -4,7 +4,7 @@ import json
 import re
 import subprocess
 import sys
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from kvtools.ctl.session import CommandFailedError
@@ -49,6 +49,9 @@ class Kubectl:
     def command(self, *arguments: str) -> list[str]:
         options = [f"--{name}={value}" for name, values in self.options.items() for value in values]
         return ["kubectl", *options, *arguments]
+
+    def in_namespace(self, namespace: str) -> "Kubectl":
+        return replace(self, options={**self.options, "namespace": (namespace,)})
 
     def keep_context(self) -> None:
         """Stay with the present context, even if the user switches to another one while a command runs."""

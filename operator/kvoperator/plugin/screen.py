@@ -8,6 +8,7 @@ from typing import Final
 from kvclient.output.go_text import size
 
 from kvoperator.model.follow import Phase, lag_at
+from kvoperator.model.risk import ALL_WRITES, UNKNOWN, Survives
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin.kubectl import Json
 
@@ -16,10 +17,18 @@ __all__ = ["WIDTH", "lines_of"]
 WIDTH: Final = 80
 _LABEL: Final = 11
 _COMMAND: Final = re.compile(r"(?<=: )((?:kubectl|etcdctl|kvctl) .*?)(?:\. |; |$)")
+_SERVES: Final = {True: "serves", False: "doesn't serve", None: "may not serve"}
+_SURVIVES: Final = {
+    Survives.ZONE: "the loss of any one node or zone",
+    Survives.NODE: "the loss of any one node, but don't count on it for a zone",
+    Survives.NOTHING: "nothing: the loss of one node can stop it",
+}
+_AT_RISK: Final = {ALL_WRITES: "all writes, if its volumes are lost", UNKNOWN: "unknown"}
+_OPERATOR: Final = {True: "; the operator runs", False: "; no operator runs", None: ""}
 
 
 def lines_of(facts: Json, now_s: float) -> Iterator[str]:
-    serves = "serves" if facts["serves"] else "doesn't serve"
+    serves = _SERVES[facts["serves"]]
     yield from _wrapped(f"{facts['namespace']}/{facts['name']} {serves}: {facts['status']}")
     about = [
         f"{label} {facts[key]}" for label, key in (("version", "version"), ("ID", "clusterID")) if facts[key]
@@ -39,7 +48,7 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         ]
         yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "AUTHORITY EXPIRES"), rows)
     yield ""
-    for label, text in _details(facts, now_s):
+    for label, text in (*_risks(facts, now_s), *_details(facts, now_s), *_closing_lines(facts)):
         yield from _wrapped(text, first=label.ljust(_LABEL), indent=_LABEL)
     for problem in facts["problems"]:
         yield ""
@@ -54,8 +63,23 @@ def _member(one: Json) -> Sequence[object]:
     return (one["name"], one["role"], one["health"], one.get("revision"), used, one["restarts"], one["node"])
 
 
+def _risks(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
+    at_risk = facts.get("writesAtRisk", UNKNOWN)
+    bound = f"at most the last {at_risk.removeprefix('<')} of writes, if its volumes are lost"
+    if at_risk == ALL_WRITES and facts["lastSnapshot"]:
+        yield "At risk", "all writes since the last KVSnapshot, if its volumes are lost"
+    else:
+        yield "At risk", _AT_RISK.get(at_risk, bound)
+    yield "Survives", _SURVIVES.get(facts.get("survives", UNKNOWN), "unknown")
+    yield "Checked", _when(facts.get("checkTime"), now_s) + _OPERATOR[facts.get("operatorRuns")]
+
+
 def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
     backup, snapshot, follow = facts["backup"], facts["lastSnapshot"], facts["follow"]
+    if facts.get("outdated"):
+        sections = {"Backups": backup, "Standby": follow, "Readers": facts.get("readers")}
+        yield from ((label, "unknown") for label, one in sections.items() if one is not None)
+        return
     if backup is not None:
         times = (("last", "lastSuccessTime"), ("next", "nextTime"), ("verified", "lastProofTime"))
         parts = [f"{label} {_when(backup[key], now_s)}" for label, key in times if backup.get(key)]
@@ -85,6 +109,9 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
                 yield "", f"{one['name']}: {one.get('message')}"
     if operation := facts["operation"]:
         yield "Operation", f"{operation.get('type')} {operation.get('target')}, step {operation.get('step')}"
+
+
+def _closing_lines(facts: Json) -> Iterator[tuple[str, str]]:
     for why in dict.fromkeys(facts["notShown"].values()):
         yield (
             "Not shown",

@@ -28,9 +28,10 @@ __all__ = ["status"]
     help="Output format.",
 )
 def status(name: str | None, output: str | None) -> None:
-    """Show members, certificates, backups, following, and what is wrong.
+    """Show members, certificates, backups, what the cluster would survive, and what is wrong.
 
-    The exit code is 1 if the cluster doesn't serve. For more about each member, use `endpoint status`.
+    The exit code is 1 if the cluster doesn't serve, or if that is unknown. For more about each member, use
+    `endpoint status`.
     """
     session = plugin_session()
     session.choose(name)

@@ -72,13 +72,13 @@ async def test_ten_minutes_cause_few_writes(commits: int, most: int) -> None:
     assert 1 <= world.kube.writes - before <= most
 
 
-async def test_nothing_is_written_between_snapshots_without_continuous_backups() -> None:
+async def test_the_status_is_only_confirmed_between_snapshots_without_continuous_backups() -> None:
     world = await backed_up({"continuous": False})
     world.archiver.overrides = {"latest_ms": int(1000 * world.now_s)}
-    await run(world, 1, 400)
+    await run(world, 1, 4000)
     before = world.kube.writes
-    await run(world, 4, 400)
-    assert world.kube.writes == before
+    await run(world, 6, 100)
+    assert (world.kube.writes - before, world.status()["writesAtRisk"]) == (2, "<3h")
 
 
 async def test_each_request_gets_one_snapshot_and_the_cluster_stays_ready() -> None:
@@ -142,6 +142,7 @@ async def test_a_failed_proof_shows_until_one_succeeds() -> None:
         await run(world, 1)
         assert reasons(world) == ("ProofFailed", "ProofFailed")
     assert "lastProofTime" in world.status()["backup"]
+    assert (world.status()["writesAtRisk"], metric(world, "at_risk_seconds")) == ("Unknown", None)
     world.archiver.overrides = {"proven_ms": int(1000 * world.now_s)}
     await run(world, 1)
     assert reasons(world) == ("AllGood", "BackedUp")
@@ -180,21 +181,20 @@ async def test_a_silent_archiver_is_reported_after_a_minute_and_its_lag_grows() 
     world = await backed_up()
     world.archiver.is_reachable = False
     await run(world, 3, 15)
-    assert reasons(world) == ("AllGood", "Pending")
+    assert reasons(world) == ("BackupPending", "Pending")
     await run(world, 3, 15)
     assert reasons(world) == ("BackupUnreachable", "BackupUnreachable")
     assert (metric(world, "lag_seconds") or 0) >= 90
 
 
-async def test_no_second_archiver_starts_while_the_first_may_still_run() -> None:
+async def test_an_archiver_that_no_kubelet_stops_is_deleted_by_force() -> None:
     world = await backed_up()
     world.archiver.is_kubelet_gone = True
     world.kube.mark_deleted(PODS, world.archiver.pod(world))
-    await run(world, 6, 100)
-    assert world.archiver.starts == 1
-    assert "--force" in world.condition("Ready")["message"]
-    world.change_spec({"repair": {"lostNodeTimeoutSeconds": 300}})
-    await run(world, 2)
+    await run(world, 2, 15)
+    assert "deletionTimestamp" in world.archiver.pod(world)["metadata"]
+    await run(world, 1)
+    assert world.kube.find(PODS, NAMESPACE, POD) is None
     world.archiver.is_kubelet_gone = False
     await run(world)
     assert world.archiver.starts == 2

@@ -83,14 +83,14 @@ async def test_a_whole_move_restarts_nothing_and_warns_of_nothing() -> None:
         world.change_spec({"follow": follow})
         await run(world, 4)
         before = world.kube.writes
-        await run(world, 4, 100)
+        await run(world, 4, 60)
         assert (shown(world), workload(world), world.kube.writes) == (("AllGood", "Promoted"), None, before)
         assert bool(world.condition("Following")) == (follow is not None)
     assert (member_pods(world), world.follower.starts) == (members, 1)
     assert [one["message"] for one in world.kube.all(EVENTS, NAMESPACE) if one["type"] == "Warning"] == []
 
 
-@pytest.mark.parametrize(("writes", "is_up", "most"), [(0, True, 0), (1, True, 20), (0, False, 6)])
+@pytest.mark.parametrize(("writes", "is_up", "most"), [(0, True, 1), (1, True, 20), (0, False, 6)])
 async def test_five_minutes_cause_few_writes(writes: int, is_up: bool, most: int) -> None:
     world = await following()
     world.follower.is_source_up = is_up

@@ -302,7 +302,7 @@ def test_a_report_is_private_and_overwrites_nothing(apps: Namespace, tmp_path: P
         files = {one.name.partition("/")[2]: bundle.extractfile(one).read() for one in bundle}
     assert yaml.safe_load(files["objects/kvusers.yaml"])["metadata"]["name"] == "shop"
     assert yaml.safe_load(files["objects/pods.yaml"])["metadata"]["name"] == "demo-reader-0"
-    assert json.loads(files["status.json"])["serves"]
+    assert json.loads(files["status.json"])["serves"] is False, "no voter has a pod"
     assert not any(b"hidden" in text for text in files.values())
 
 

@@ -38,6 +38,9 @@ spec:
         - {name: Available, type: string, jsonPath: '.status.conditions[?(@.type=="Available")].status'}
         - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason'}
         - {name: Progressing, type: string, jsonPath: '.status.conditions[?(@.type=="Progressing")].reason'}
+        - {name: Survives, type: string, jsonPath: .status.survives}
+        - {name: At-Risk, type: string, jsonPath: .status.writesAtRisk}
+        - {name: Checked, type: date, jsonPath: .status.checkTime}
         - {name: Readers, type: string, jsonPath: .status.readers.summary}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema: &schema
@@ -1761,6 +1764,24 @@ spec:
                   type: integer
                   format: int64
                   description: metadata.generation of the spec that this status describes.
+                checkTime:
+                  type: string
+                  format: date-time
+                  description: >-
+                    When the operator last confirmed this status. It does so with each change, and otherwise every five
+                    minutes. Take a status that is older than seven minutes for unknown.
+                operatorLease:
+                  type: string
+                  description: Namespace and name of the Lease that this operator renews while it runs.
+                survives:
+                  type: string
+                  enum: [Zone, Node, Nothing, Unknown]
+                  description: The cluster keeps its quorum if it loses any one of these.
+                writesAtRisk:
+                  type: string
+                  description: >-
+                    The writes that spec.backup couldn't restore if the volumes were lost now: All, Unknown, or
+                    backup.atRiskSeconds as text.
                 replicas: {type: integer, format: int32, description: Number of pods.}
                 readyReplicas: {type: integer, format: int32, description: Number of pods that are ready.}
                 voters: {type: integer, format: int32, description: Number of members that vote.}
@@ -1922,6 +1943,12 @@ spec:
                       type: integer
                       format: int64
                       description: How far a continuous backup is behind the cluster.
+                    atRiskSeconds:
+                      type: integer
+                      format: int64
+                      description: >-
+                        An upper bound for the age of the latest state that can be restored. The operator raises it as
+                        soon as it is exceeded. It is missing without a snapshot, and while a proof fails.
                     snapshots:
                       type: integer
                       format: int64

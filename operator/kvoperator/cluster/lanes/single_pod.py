@@ -8,11 +8,14 @@ from typing import Final, TypeVar
 from kvoperator.cluster.plan.changes import Change
 from kvoperator.manifests.metadata import Manifest, drift
 from kvoperator.model import names
+from kvoperator.model.status import from_timestamp
 
-__all__ = ["Apply", "Delete", "change", "correction", "deletion", "is_own", "replacement"]
+__all__ = ["Apply", "Delete", "change", "correction", "deletion", "eviction", "is_own", "replacement"]
 
 _REST_S: Final = 2.0
 """Seconds between two corrections of an object. Another program may change it back each time."""
+_OVERDUE_S: Final = 30.0
+"""If a pod still exists this long after its grace period, its kubelet is gone."""
 
 _A = TypeVar("_A")
 
@@ -53,6 +56,20 @@ def deletion(obj: Manifest, why: str) -> Iterator[Change[Delete]]:
     if "deletionTimestamp" not in metadata:
         action = Delete(kind, metadata["name"], metadata["uid"])
         yield change(action, kind, f"deleting {kind} {action.name}: {why}", is_routine=False)
+
+
+def eviction(pod: Manifest, now_s: float, *, is_silent: bool) -> Change[Delete] | None:
+    """The deletion by force of a pod on a lost node. ``is_silent``: neither it nor its node is heard from.
+
+    The pod may still run. That does no harm, because an archive takes changes only from the archiver that
+    came last, and members only from the last follower.
+    """
+    metadata, name = pod["metadata"], pod["metadata"]["name"]
+    is_overdue = now_s - (from_timestamp(metadata.get("deletionTimestamp")) or now_s) > _OVERDUE_S
+    if not (is_silent or is_overdue) or metadata.get("deletionGracePeriodSeconds") == 0:
+        return None
+    action = Delete("Pod", name, metadata["uid"], is_forced=True)
+    return change(action, name, f"replacing pod {name}: its node is lost")
 
 
 def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Change[Delete] | None:

@@ -149,6 +149,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     membership.clean_up,
     membership.shrink,
     drain.end_drains,
+    repair.place_again,
     membership.grow,
     # Restart members only when the membership is as specified.
     certificate_faults.hold_restarts,
@@ -199,9 +200,7 @@ def plan(
         changes=changes,
         admits_lanes=decision.admits_lanes,
         is_brief=is_brief and all(change.is_brief for change in changes.values()),
-        status=replace(
-            report(context, shown, operation, conditions), sections={**before.sections, **sections}
-        ),
+        status=report(context, shown, operation, conditions, {**before.sections, **sections}),
         reason=shown.reason,
         message=shown.message,
         requeue_after_s=min(

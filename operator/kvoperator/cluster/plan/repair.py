@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from kvoperator.cluster.plan.decision import Context, Decision, act, continue_operation, wait
 from kvoperator.cluster.plan.drain import drain
 from kvoperator.cluster.plan.evidence import why_unused
+from kvoperator.cluster.plan.placement import shares_node, was_placed_too_early
 from kvoperator.cluster.plan.quorum import can_remove
 from kvoperator.cluster.plan.request import accept, give_up, refuse, request_of, under_way
 from kvoperator.cluster.plan.view import Health
@@ -31,6 +32,7 @@ __all__ = [
     "fault_of",
     "faults",
     "move_leader_off",
+    "place_again",
     "repair",
     "take_replace_request",
 ]
@@ -175,6 +177,7 @@ def _remove(context: Context, fault: Fault, member: MemberView) -> Decision:
     view, name = context.view, context.pod_name(fault.ordinal)
     claim = context.observed.claim(fault.ordinal)
     is_requested = context.operation is not None and context.operation.step is Step.REQUESTED
+    keeps_volume = fault.keeps_volume and not shares_node(context, fault.ordinal)
     operation = replace(
         continue_operation(
             context,
@@ -185,7 +188,7 @@ def _remove(context: Context, fault: Fault, member: MemberView) -> Decision:
             member_id=member.id,
             message=fault.why,
         ),
-        discard_claim_uid=claim.uid if claim is not None and not fault.keeps_volume else None,
+        discard_claim_uid=claim.uid if claim is not None and not keeps_volume else None,
     )
     if not can_remove(member.id, view.voter_ids, view.healthy_ids):
         return wait(
@@ -202,6 +205,24 @@ def _remove(context: Context, fault: Fault, member: MemberView) -> Decision:
         member_id=member.id, peer_url=context.peer_url(fault.ordinal), pod_name=name, why=fault.why
     )
     return act(action, f"replacing {name}: {fault.why}", reason=Reason.REPAIRING, operation=operation)
+
+
+def place_again(context: Context) -> Decision | None:
+    """Discard the empty volume of the next member if it is badly placed. `grow` continues from there."""
+    missing = next((n for n in range(context.spec.replicas) if n not in context.view.by_ordinal), None)
+    claim, begun = (
+        next((one for one in context.own_claims if one.ordinal == missing), None),
+        context.operation,
+    )
+    if claim is None or claim.member_id is not None or not was_placed_too_early(context, claim):
+        return None
+    if begun is not None and (begun.type, begun.ordinal) == (OperationType.REPLACE, missing):
+        return None
+    why = "its empty volume may be in the node or zone of another member"
+    operation = continue_operation(
+        context, OperationType.REPLACE, claim.ordinal, Step.DISCARD_VOLUME, message=why
+    )
+    return discard_volume(context, claim.ordinal, replace(operation, discard_claim_uid=claim.uid))
 
 
 def move_leader_off(context: Context, ordinal: int, *, why: str, operation: Operation) -> Decision | None:

@@ -3,9 +3,11 @@
 import json
 import re
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import Any
 
+from kvoperator.cluster.plan import risk
 from kvoperator.cluster.plan.bootstrap import last_known_members
 from kvoperator.cluster.plan.causes import with_cause
 from kvoperator.cluster.plan.certificate_faults import certificate_conditions
@@ -34,6 +36,7 @@ from kvoperator.model.conditions import (
 from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.quantity import quantity_text
+from kvoperator.model.risk import UNKNOWN, unchecked
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, OperationType, to_timestamp
 
 __all__ = ["report", "report_invalid", "with_refusal"]
@@ -59,7 +62,11 @@ _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Rea
 
 
 def report(
-    context: Context, decision: Decision, operation: Operation | None, of_lanes: Iterable[Condition] = ()
+    context: Context,
+    decision: Decision,
+    operation: Operation | None,
+    of_lanes: Iterable[Condition],
+    sections: Mapping[str, Mapping[str, Any] | None],
 ) -> ClusterStatus:
     observed, view = context.observed, context.view
     cluster_id = observed.status.cluster_id
@@ -72,16 +79,20 @@ def report(
         *of_lanes,
         *unit_conditions(context.spec, observed.generation),
     )
+    redundancy = risk.redundancy_conditions(context)
+    available, degraded = _available(context, decision), _degraded(context, decision, is_late=is_late)
+    ready = with_cause(context, _ready(context, decision, available, degraded), of_lanes)
     conditions = (
         _spec_valid(observed),
         _paused(context),
-        available := _available(context, decision),
+        available,
         _progressing(context, decision, operation, is_late=is_late),
-        degraded := _degraded(context, decision, is_late=is_late),
+        degraded,
         _storage(context, decision),
         _peers_protected(context),
         policies_respected(context.spec, observed),
-        with_cause(context, _ready(context, decision, available, degraded), of_lanes),
+        risk.with_risk(context, ready, (*of_lanes, *redundancy)),
+        *redundancy,
         *upgrade_conditions(context, upgrade),
         *of_lanes,
     )
@@ -96,6 +107,11 @@ def report(
             with_hibernation(context, decision, conditions),
             now_text=to_timestamp(context.now_s),
         ),
+        checked_s=context.now_s,
+        survives=risk.survives(redundancy),
+        voter_zones=risk.voter_zones(context),
+        writes_at_risk=risk.writes_at_risk(context, sections.get("backup") or {}, of_lanes),
+        sections=sections,
         members=_members(context),
         voters=len(view.membership.voters) if view.membership else None,
         learners=len(view.membership.learners) if view.membership else None,
@@ -138,7 +154,8 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         invalid.append(
             condition(ConditionType.AVAILABLE, unknown, Reason.SPEC_INVALID, problem, generation=generation)
         )
-    kept = [one for one in status.conditions if one.type not in {one.type for one in invalid}]
+    before = unchecked(status.conditions, "the spec is invalid")
+    kept = [one for one in before if one.type not in {one.type for one in invalid}]
     operation = status.operation
     return ClusterStatus(
         observed_generation=generation,
@@ -160,6 +177,8 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
         images=status.images,
         upgrade=status.upgrade,
         sections=status.sections,
+        survives=UNKNOWN,
+        writes_at_risk=UNKNOWN,
         operation=operation,
         operation_target=names.pod_name(observed.name, operation.ordinal) if operation is not None else "",
     )

@@ -17,7 +17,7 @@ from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeRefusedError, OperatorError
-from kvoperator.manifests.archiver import Archiver
+from kvoperator.manifests.archiver import Archiver, selector_labels
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.backup import ANNOTATION_BACKUP_NOW, ARCHIVER_CONTAINER, archiver_name
 from kvoperator.model.conditions import ConditionStatus, condition
@@ -32,7 +32,7 @@ _LOOK_AGAIN_S: Final = 2.0
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, backup = context.observed, context.spec.backup
     old = next((one for one in observed.status.conditions if one.type == BackupCondition.READY), None)
-    if backup is None and old is None:
+    if backup is None and old is None and not await _has_archiver(context, tools):
         return Proposal(sections={"backup": None})
     if old is not None and old.status == ConditionStatus.FALSE:
         tools.cache.forget_secrets(observed.namespace)  # the user may be correcting one
@@ -59,6 +59,14 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     )
 
 
+async def _has_archiver(context: Context, tools: Tools) -> bool:
+    """A status that was lost or restored doesn't tell. Unlike `get`, this never asks the API server."""
+    observed = context.observed
+    return bool(
+        await tools.cache.list(STATEFUL_SETS, observed.namespace, labels=selector_labels(observed.name))
+    )
+
+
 async def _observe(context: Context, tools: Tools) -> Found:
     cache, namespace, name = tools.cache, context.observed.namespace, archiver_name(context.observed.name)
     workload = await cache.get(STATEFUL_SETS, namespace, name)
@@ -75,9 +83,9 @@ async def _observe(context: Context, tools: Tools) -> Found:
     pod = next((one for one in listed if one["metadata"]["name"] == f"{name}-0"), None)
     if pod is None and is_wanted:
         pod = await cache.get(PODS, namespace, f"{name}-0")
-    found = replace(found, pod=pod)
     address = ((pod or {}).get("status") or {}).get("podIP")
     state = PodState(pod, ARCHIVER_CONTAINER)
+    found = replace(found, pod=pod, is_node_lost=state.has_silent_node)
     if address and state.main.is_running:
         if state.is_terminating:
             return found

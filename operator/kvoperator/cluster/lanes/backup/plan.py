@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from math import inf
 from typing import Any
 
 from kvoperator.cluster.lanes import single_pod
@@ -17,7 +16,7 @@ from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.follow import awaits_fill
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.places import VolumeFile
-from kvoperator.model.status import OperationType, from_timestamp
+from kvoperator.model.status import OperationType
 
 __all__ = [
     "Action",
@@ -53,6 +52,7 @@ class Found:
     workload: Manifest | None = None
     policy: Manifest | None = None
     pod: Manifest | None = None
+    is_node_lost: bool = False
     secrets_hash: str = ""
     report: ArchiverReport | None = None
     problem: str = ""
@@ -127,18 +127,20 @@ def changes(context: Context, found: Found) -> Iterator[Change[Action]]:
         last_proof=before.get("lastProofTime", ""),
     )
     yield from correction(wanted, found.workload)
-    if found.pod is not None and found.workload is not None:
+    if found.pod is None or found.workload is None:
+        return
+    is_silent = found.is_node_lost and found.report is None
+    evicting = single_pod.eviction(found.pod, context.now_s, is_silent=is_silent)
+    if evicting and is_own(context, found.pod):
+        yield evicting
+    elif "deletionTimestamp" not in found.pod["metadata"]:
         yield from _of_pod(context, found.pod, found.workload, before.get("lastRequest", ""))
 
 
 def _of_pod(context: Context, pod: Manifest, workload: Manifest, done: str) -> Iterator[Change[Action]]:
     metadata = pod["metadata"]
     name, uid, annotations = metadata["name"], metadata["uid"], metadata.get("annotations") or {}
-    if "deletionTimestamp" in metadata:
-        timeout_s = context.spec.lost_node_timeout_s or inf
-        if context.now_s - from_timestamp(metadata["deletionTimestamp"]) > timeout_s:
-            yield change(Delete("Pod", name, uid, True), name, f"deleting pod {name}: its node is lost")
-    elif replacing := single_pod.replacement(pod, workload, is_own_pod=is_own(context, pod)):
+    if replacing := single_pod.replacement(pod, workload, is_own_pod=is_own(context, pod)):
         yield replacing
     elif is_own(context, pod):
         # Remove a request that is done, or the container would repeat it after a restart.

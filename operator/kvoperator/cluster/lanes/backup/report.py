@@ -26,6 +26,7 @@ from kvoperator.model.backup import (
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionStatus, condition
 from kvoperator.model.messages import shortened
+from kvoperator.model.risk import CONFIRM_S, bound_s
 from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["BackupCondition", "Shown", "report"]
@@ -36,8 +37,7 @@ _MAX_SNAPSHOT_S: Final = 3600.0
 _CRASH_MEMORY_S: Final = 600.0
 """Longer than the kubelet's longest pause between restarts, so a crash loop never looks healthy."""
 _REFRESH_S: Final = 60.0
-_IDLE_REFRESH_S: Final = 300.0
-_MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds"})
+_MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "atRiskSeconds"})
 """These fields change all the time. Each write of the status wakes everybody who watches KVClusters."""
 _SHOWN_GAPS: Final = 10
 
@@ -81,12 +81,16 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
     elif "lagSeconds" in before and "latestTime" in before and not is_suspended(context):
         status = {**before, "lagSeconds": _unheard_lag_s(before, now_s)}
     is_heard = found.report is not None and bool(found.report.location)
+    status = {key: one for key, one in status.items() if key != "atRiskSeconds"}
+    if (at_risk_s := _at_risk_s(backup, found, status, now_s)) is not None:
+        status["atRiskSeconds"] = bound_s(at_risk_s)
     old = next((one for one in context.observed.status.conditions if one.type == BACKUP_CONDITION), None)
     reason, message = _judge(context, backup, found, status, old)
     is_due = now_s - from_timestamp(before.get("checkTime")) >= (
-        _IDLE_REFRESH_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
+        CONFIRM_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
     )
     changed = {key for key in {*status, *before} - {"checkTime"} if status.get(key) != before.get(key)}
+    is_due = is_due or status.get("atRiskSeconds", 0) > before.get("atRiskSeconds", 0)
     has_news = bool(changed if is_due or not is_heard else changed - _MOVING)
     shown = condition(
         BackupCondition.READY,
@@ -104,7 +108,17 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
 def _unheard_lag_s(before: Mapping[str, Any], now_s: float) -> int:
     """The age of the archive's last known end. It grows in steps, to spare writes of the status."""
     age_s = now_s - from_timestamp(before["latestTime"])
-    return int(age_s if age_s >= before["lagSeconds"] + _REFRESH_S else before["lagSeconds"])
+    shown_s = before["lagSeconds"]
+    return int(age_s if age_s >= shown_s + min(shown_s, _REFRESH_S) else shown_s)
+
+
+def _at_risk_s(backup: BackupSpec, found: Found, status: Mapping[str, Any], now_s: float) -> float | None:
+    """The age of the latest state that can be restored; None if there may be none."""
+    if "latestTime" not in status or "proofError" in status:
+        return None
+    if backup.is_continuous and found.report is not None and found.report.location:
+        return found.report.lag_ms / 1000
+    return max(0.0, now_s - from_timestamp(status["latestTime"]))
 
 
 def _status_of(
@@ -189,6 +203,8 @@ def _fault(context: Context, found: Found) -> str:
     if found.workload is not None and not is_own(context, found.workload):
         return f"the operator needs the name of StatefulSet {name}, which it did not make"
     pod = PodState(found.pod, ARCHIVER_CONTAINER)
+    if pod.has_silent_node and found.report is None:
+        return f"the node of {name}-0 doesn't report"
     if pod.main.cannot_start:
         return f"{name}-0: {pod.main.waiting_text}"
     if ended := pod.crash(context.now_s - _CRASH_MEMORY_S):
@@ -212,8 +228,7 @@ def _without_report(context: Context, found: Found, old: Condition | None) -> _V
         return _Reason.PENDING, f"waiting for pod {name}"
     pod = PodState(found.pod, ARCHIVER_CONTAINER)
     if pod.is_terminating:
-        command = f"kubectl delete pod {name} -n {namespace} --force"
-        return _Reason.POD_FAILED, f"{name} doesn't stop. If its node is switched off: {command}"
+        return _Reason.POD_FAILED, f"{name} doesn't stop. Check its node and its finalizers"
     if found.report is not None:
         return _Reason.FAILING, "neither the members nor the store have answered the archiver yet"
     if pod.main.is_running:
@@ -235,6 +250,8 @@ def _metrics(
         values["gaps"] = len(status.get("gaps", ()))
     if is_suspended(context):
         return values
+    if (at_risk_s := _at_risk_s(backup, found, status, context.now_s)) is not None:
+        values["at_risk_seconds"] = at_risk_s
     if "nextTime" in status:
         values["next_seconds"] = from_timestamp(status["nextTime"])
     if backup.is_continuous and found.report is not None and found.report.location:

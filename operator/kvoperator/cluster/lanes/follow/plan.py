@@ -181,12 +181,11 @@ def _of_follower(context: Context, follow: FollowSpec, found: Found) -> Iterator
     yield from single_pod.correction(wanted, found.workload)
     if pod is None or found.workload is None:
         return
-    name, is_own_pod = pod["metadata"]["name"], is_own(context, pod)
+    is_own_pod = is_own(context, pod)
     has_follower = report is not None and report.has_follower
-    if is_own_pod and found.is_node_lost and not has_follower:
-        # Even if it still runs: the members take steps only from the follower that came last.
-        action = Delete("Pod", name, pod["metadata"]["uid"], is_forced=True)
-        yield single_pod.change(action, name, f"replacing pod {name}: its node is lost")
+    is_silent = found.is_node_lost and not has_follower
+    if is_own_pod and (evicting := single_pod.eviction(pod, context.now_s, is_silent=is_silent)):
+        yield evicting
     elif "deletionTimestamp" not in pod["metadata"]:
         # The source may refuse writes until the follower has finished a switch.
         is_busy = report is not None and has_follower and report.switch_id != 0 and not report.problem

@@ -1,0 +1,48 @@
+"""Finds the zones of the members' nodes. It reads nodes one by one, because there may be thousands."""
+
+import asyncio
+from dataclasses import replace
+from typing import Final
+
+from kvoperator.clients.kube import KubeReader, ResourceType
+from kvoperator.errors import KubeError, KubeRefusedError
+from kvoperator.model.observed import LABEL_ZONE, Observed
+
+__all__ = ["Zones"]
+
+_NODES: Final = ResourceType("v1", "nodes", "Node")
+_KEEP_S: Final = 600.0
+"""A node never moves, but it may get its label late."""
+_RETRY_S: Final = 15.0
+_TIMEOUT_S: Final = 2.0
+"""A repair waits this long at most."""
+
+
+class Zones:
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[str, float]] = {}
+        """Each node's zone, and when to read it again. An unknown zone is empty."""
+
+    async def add_to(self, observed: Observed, kube: KubeReader, now_s: float) -> Observed:
+        """Fill in the zones that Kubernetes hasn't put on the pods themselves."""
+        nodes = sorted({pod.node for pod in observed.pods if pod.node and not pod.zone})
+        if due := [node for node in nodes if self._known.get(node, ("", 0.0))[1] <= now_s]:
+            self._known = {node: one for node, one in self._known.items() if now_s < one[1] + _KEEP_S}
+            await asyncio.gather(*(self._read(node, kube, now_s) for node in due))
+        pods = (replace(pod, zone=pod.zone or self._zone_of(pod.node)) for pod in observed.pods)
+        return replace(observed, pods=tuple(pods)) if nodes else observed
+
+    def _zone_of(self, node: str) -> str:
+        return self._known.get(node, ("", 0.0))[0]
+
+    async def _read(self, node: str, kube: KubeReader, now_s: float) -> None:
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                found = await kube.get(_NODES, "", node)
+        except KubeRefusedError:
+            found = None  # an operator for some namespaces has no right to nodes
+        except (KubeError, TimeoutError):
+            self._known[node] = self._zone_of(node), now_s + _RETRY_S
+            return
+        labels = (found and found["metadata"].get("labels")) or {}
+        self._known[node] = labels.get(LABEL_ZONE, ""), now_s + _KEEP_S

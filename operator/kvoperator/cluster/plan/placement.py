@@ -1,0 +1,34 @@
+"""Whether a new member should get another volume, because an empty one ties it to a bad place."""
+
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.model.observed import ObservedClaim, ObservedPod
+from kvoperator.model.spec import AntiAffinity
+
+__all__ = ["shares_node", "was_placed_too_early"]
+
+
+def shares_node(context: Context, ordinal: int) -> bool:
+    """Whether the pod runs beside another member, although the spec prefers separate nodes."""
+    pod = context.observed.pod(ordinal)
+    return pod is not None and any(one.node == pod.node for one in _to_avoid(context, ordinal))
+
+
+def was_placed_too_early(context: Context, claim: ObservedClaim) -> bool:
+    """Whether the volume may be in the node or zone of a member whose pod the scheduler couldn't see yet.
+
+    A StatefulSet creates lower pods first, so after a recovery they come before the survivor's. A volume that
+    is made later never counts. So the operator doesn't keep trying where there is no better place.
+    """
+    pod = context.observed.pod(claim.ordinal)
+    return any(
+        pod is None or pod.node in ("", other.node) or pod.zone == other.zone != ""
+        for other in _to_avoid(context, claim.ordinal)
+        if other.ordinal > claim.ordinal and other.created_s >= claim.created_s
+    )
+
+
+def _to_avoid(context: Context, ordinal: int) -> list[ObservedPod]:
+    spec, members = context.spec, context.view.by_ordinal.keys() - {ordinal}
+    if spec.anti_affinity is AntiAffinity.NONE and not (spec.pod.affinity or spec.pod.topology_spread):
+        return []
+    return [pod for pod in context.observed.pods if pod.node and pod.ordinal in members]
