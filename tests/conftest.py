@@ -56,7 +56,7 @@ MEMBER_FOLDERS = {
     *("rpc", "server", "storage", "transport"),
 }
 #: The tests of these folders start clusters of processes. `make check` leaves them out.
-SLOW_FOLDERS = {"compat", "integration", "kvclient"}
+SLOW_FOLDERS = {"compat", "integration", "kvclient", "kvtools"}
 
 
 def pytest_configure(config: pytest.Config) -> None:

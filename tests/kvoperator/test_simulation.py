@@ -95,8 +95,7 @@ async def test_a_restarted_operator_restarts_no_pod() -> None:
 
 
 async def test_a_lost_majority_is_never_replaced_automatically() -> None:
-    world = World(4, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     members = dict(world.cluster.members) if world.cluster else {}
     for name in ("demo-0", "demo-1"):
         claim = world.kube.find(CLAIMS, NAMESPACE, f"data-{name}")
@@ -117,8 +116,7 @@ async def test_a_lost_majority_is_never_replaced_automatically() -> None:
 
 
 async def test_the_status_after_a_lost_majority_names_what_is_left_and_how_to_recover() -> None:
-    world = World(17, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     for name in ("demo-0", "demo-1"):
         pod = world.kube.find(PODS, NAMESPACE, name)
         assert pod is not None
@@ -143,8 +141,7 @@ def refusals(world: World) -> list[str]:
 
 
 async def test_a_recovery_begins_though_a_lost_member_starts_and_crashes_again_and_again() -> None:
-    world = World(17, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     world.now_s += 300
     cluster, pod = world.kube.find(CLUSTERS, NAMESPACE, NAME), world.kube.find(PODS, NAMESPACE, "demo-1")
     assert cluster is not None
@@ -170,8 +167,7 @@ async def test_a_recovery_begins_though_a_lost_member_starts_and_crashes_again_a
 
 
 async def test_a_recovery_waits_for_members_that_have_just_come_back_after_a_long_outage() -> None:
-    world = World(17, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     world.processes.clear()
 
     async def report(state: dict[str, Any]) -> None:
@@ -199,8 +195,7 @@ async def test_a_recovery_waits_for_members_that_have_just_come_back_after_a_lon
 
 
 async def test_a_wiped_first_member_never_founds_a_second_cluster() -> None:
-    world = World(6, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     pod, claim = world.kube.find(PODS, NAMESPACE, "demo-0"), world.kube.find(CLAIMS, NAMESPACE, "data-demo-0")
     assert pod is not None
     assert claim is not None
@@ -214,8 +209,7 @@ async def test_a_wiped_first_member_never_founds_a_second_cluster() -> None:
 
 
 async def test_new_resources_restart_followers_first_and_the_leader_last() -> None:
-    world = World(8, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     assert world.cluster is not None
     leader = world.cluster.members[world.cluster.leader or 0].name
     world.log.clear()
@@ -230,8 +224,7 @@ async def test_new_resources_restart_followers_first_and_the_leader_last() -> No
 
 
 async def test_a_broken_image_stops_at_the_first_pod() -> None:
-    world = World(9, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     run_kubelet = world.run_kubelet
 
     def kubelet_without_the_image(pod: dict[str, object]) -> None:
@@ -268,8 +261,7 @@ async def test_a_broken_image_stops_at_the_first_pod() -> None:
 
 
 async def test_a_paused_cluster_is_left_alone_but_reported() -> None:
-    world = World(10, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     world.change_spec({"paused": True, "replicas": 5})
     workload = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)
     assert workload is not None
@@ -289,8 +281,7 @@ async def test_a_paused_cluster_is_left_alone_but_reported() -> None:
 
 
 async def test_a_mistake_in_the_spec_changes_nothing_and_is_named() -> None:
-    world = World(11, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     world.change_spec({"replicas": 2})
     for _ in range(5):
         world.now_s += 5
@@ -416,8 +407,7 @@ async def test_a_cluster_without_running_members_can_be_deleted_and_keeps_its_vo
 
 
 async def test_a_replacement_that_the_quorum_does_not_allow_in_time_is_refused() -> None:
-    world = World(14, replicas=3)
-    await world.settle()
+    world = await World.founded(17)
     pod, live = world.kube.find(PODS, NAMESPACE, "demo-2"), world.kube.find(CLUSTERS, NAMESPACE, NAME)
     assert pod is not None
     assert live is not None

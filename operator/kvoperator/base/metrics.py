@@ -66,7 +66,8 @@ class Metrics:
             [*labels, "condition", "status"],
             registry=self.registry,
         )
-        self._shown_conditions: dict[tuple[str, str], set[str]] = {}
+        self._shown_conditions: dict[tuple[str, str], dict[str, str]] = {}
+        self._shown_expiries: dict[tuple[str, str], Mapping[str, float]] = {}
         self._operation = Gauge(
             "kvoperator_cluster_operation_started_seconds",
             "When the current change began, in seconds since the epoch; 0 if there is none.",
@@ -82,6 +83,9 @@ class Metrics:
         self.backups = BackupMetrics(self.registry)
 
     def show_expiries(self, namespace: str, name: str, expiries_s: Mapping[str, float]) -> None:
+        if self._shown_expiries.get((namespace, name)) == expiries_s:
+            return  # a removal visits the series of all clusters
+        self._shown_expiries[namespace, name] = dict(expiries_s)
         self._expiry.remove_by_labels({"namespace": namespace, "name": name})
         for secret, expiry_s in expiries_s.items():
             self._expiry.labels(namespace, name, secret).set(expiry_s)
@@ -101,18 +105,21 @@ class Metrics:
                 gauge.labels(namespace, name).set(value)
         operation = status.operation
         self._operation.labels(namespace, name).set(operation.started_s if operation is not None else 0)
-        kinds = {one.type for one in status.conditions}
-        for kind in self._shown_conditions.get((namespace, name), kinds) - kinds:
+        self._show_conditions(namespace, name, {one.type: one.status for one in status.conditions})
+
+    def _show_conditions(self, namespace: str, name: str, statuses: dict[str, str]) -> None:
+        shown = self._shown_conditions.get((namespace, name), {})
+        for kind in shown.keys() - statuses.keys():
             self._condition.remove_by_labels({"namespace": namespace, "name": name, "condition": kind})
-        self._shown_conditions[namespace, name] = kinds
-        for condition in status.conditions:
+        self._shown_conditions[namespace, name] = statuses
+        for kind, status in sorted(statuses.items() - shown.items()):
             for possible in ConditionStatus:
-                is_it = condition.status == possible.value
-                self._condition.labels(namespace, name, condition.type, possible.value).set(is_it)
+                self._condition.labels(namespace, name, kind, possible.value).set(status == possible.value)
 
     def forget(self, namespace: str, name: str) -> None:
         """Remove the series of a deleted cluster."""
         self._shown_conditions.pop((namespace, name), None)
+        self._shown_expiries.pop((namespace, name), None)
         self.backups.show(namespace, name, {})
         for gauge in (
             self._voters,

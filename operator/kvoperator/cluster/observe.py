@@ -60,14 +60,11 @@ async def observe_objects(
     """What Kubernetes knows about the cluster."""
     metadata = cluster["metadata"]
     name, namespace, uid = metadata["name"], metadata["namespace"], metadata["uid"]
-    children, pods, claims = await asyncio.gather(
-        asyncio.gather(
-            *(kube.get(resource, namespace, name_of(name)) for resource, name_of in _CHILDREN.values())
-        ),
+    live, pods, claims = await asyncio.gather(
+        _children(kube, namespace, name),
         kube.list(PODS, namespace, labels=names.selector_labels(name), stem=names.pod_stem(name)),
         kube.list(CLAIMS, namespace, labels=names.selector_labels(name), stem=names.claim_stem(name)),
     )
-    live = {kind: child for kind, child in zip(_CHILDREN, children, strict=True) if child is not None}
     stateful_set = live.get(ChildKind.STATEFUL_SET)
     account_name = own_account_name(cluster, live.get(ChildKind.SERVICE_ACCOUNT), stateful_set)
     if account_name != name:
@@ -112,14 +109,21 @@ async def observe_objects(
     )
 
 
+async def _children(kube: KubeReader, namespace: str, name: str) -> dict[ChildKind, Manifest]:
+    """One after another: the cache has nearly all answers, and a task for each would cost more."""
+    return {
+        kind: child
+        for kind, (resource, name_of) in _CHILDREN.items()
+        if (child := await kube.get(resource, namespace, name_of(name))) is not None
+    }
+
+
 async def _others(
     kube: KubeReader, resource: ResourceType, namespace: str, found: list[Manifest], expected: Iterable[str]
 ) -> list[Manifest]:
     """Find the objects with expected names that are not in the list because they lost their labels."""
     known = {one["metadata"]["name"] for one in found}
-    others = await asyncio.gather(
-        *(kube.get(resource, namespace, name) for name in expected if name not in known)
-    )
+    others = [await kube.get(resource, namespace, name) for name in expected if name not in known]
     return [one for one in others if one is not None]
 
 

@@ -1,6 +1,7 @@
 """Reads the authorities in the Secrets that a cluster's members use or are to use."""
 
 import base64
+from functools import lru_cache
 
 from kvnode.pem import plain_certificates
 
@@ -42,4 +43,9 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
 
 def authorities_in(data: dict[str, str]) -> str:
     """The CAs that a member finds in a Secret's data, as plain PEM."""
-    return b"".join(plain_certificates(base64.b64decode(data["ca.crt"]))).decode()
+    return _plain_pem(data["ca.crt"])
+
+
+@lru_cache(maxsize=1024)
+def _plain_pem(encoded: str) -> str:
+    return b"".join(plain_certificates(base64.b64decode(encoded))).decode()

@@ -29,7 +29,9 @@ def server_names(spec: ClusterSpec, observed: Observed) -> tuple[str, ...]:
 
 
 def _as_stored(name: str) -> str:
-    """An address can be written in several ways, and a certificate gives back only one."""
+    """An IPv6 address can be written in several ways, and a certificate gives back only one."""
+    if ":" not in name:
+        return name
     try:
         return str(ipaddress.ip_address(name))
     except ValueError:

@@ -14,7 +14,7 @@ __all__ = ["Manifest", "drift", "owner_reference", "short_hash", "stamped"]
 Manifest = dict[str, Any]
 
 _ANNOTATION_STAMP: Final = f"{GROUP}/applied-hash"
-
+_CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"), default=str, check_circular=False)
 
 _WHOLE: Final = frozenset({"selector", "podSelector"})
 """In these fields, an additional label changes the meaning, so they are compared as a whole."""
@@ -39,8 +39,7 @@ def owner_reference(kind: str, name: str, uid: str) -> Manifest:
 
 def short_hash(value: object) -> str:
     """Sixteen hex digits that change whenever ``value`` does. The order of dict keys doesn't matter."""
-    text = json.dumps(value, sort_keys=True, separators=(",", ":"), default=str)
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
+    return hashlib.sha256(_CANONICAL.encode(value).encode()).hexdigest()[:16]
 
 
 def stamped(manifest: Manifest) -> Manifest:

@@ -15,7 +15,10 @@ from types import ModuleType
 from typing import Any
 
 #: What every member imports. None of these modules may start a thread or draw a random number.
-MODULES = ("uvloop", *(f"kvnode.cli.{name}" for name in ("command", "deadline", "node", "self_signed")))
+MODULES = (
+    *(f"kvnode.cli.{name}" for name in ("command", "deadline", "node", "self_signed")),
+    *("kvnode.server.member", "kvnode.storage.engines", "kvnode.transport.peers", "uvloop"),
+)
 
 
 def serve() -> dict[str, Any]:

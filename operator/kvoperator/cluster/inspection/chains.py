@@ -37,6 +37,7 @@ def decode(content: bytes) -> Chain | None:
     return found
 
 
+@lru_cache(maxsize=1024)
 def has_key_of(content: bytes, certificate: x509.Certificate) -> bool | None:
     """Whether the first key in a file belongs to the certificate. None if there is no usable key."""
     try:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
@@ -61,8 +62,7 @@ def check(uses: Sequence[Use], secrets: Mapping[str, Files], now_s: float) -> In
                 findings.append(_invalid(name, "certificate", "tls.crt"))
             continue
         findings += _check_key(name, files, presented[0])
-        findings += _check_names(use, presented[0])
-        findings += _check_usages(use, presented[0])
+        findings += _check_purpose(use, presented[0])
         chain: Chain = ()
         if use.trusted_by in secrets:
             trusted = decode(secrets[use.trusted_by].get("ca.crt", b""))
@@ -102,6 +102,11 @@ def _check_key(secret: str, files: Files, certificate: x509.Certificate) -> Iter
     elif not fits:
         message = f"tls.key in Secret {secret} doesn't belong to the first certificate in tls.crt"
         yield Finding(CertificateReason.KEY_MISMATCH, message)
+
+
+@lru_cache(maxsize=1024)
+def _check_purpose(use: Use, certificate: x509.Certificate) -> tuple[Finding, ...]:
+    return (*_check_names(use, certificate), *_check_usages(use, certificate))
 
 
 def _check_names(use: Use, certificate: x509.Certificate) -> Iterator[Finding]:

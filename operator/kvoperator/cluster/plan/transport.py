@@ -10,6 +10,7 @@ The pods tell how far the change has come, so the user can change their mind at 
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import lru_cache
 
 from kvnode.pem import plain_certificates
 
@@ -133,10 +134,10 @@ def _step(wanted: Side, present: Sequence[Side], tls: ObservedTls, *, keeps_both
         return wanted
     serves_plain = wanted.serves_plain or keeps_both or len(secured) < len(present)
 
-    def own(side: Side) -> set[str]:
+    def own(side: Side) -> frozenset[str]:
         return _certificates(tls.authorities.get(side.secret or "", ""))
 
-    def trusted(side: Side) -> set[str]:
+    def trusted(side: Side) -> frozenset[str]:
         return _certificates(side.authorities) or own(side)
 
     new = own(wanted)
@@ -148,8 +149,9 @@ def _step(wanted: Side, present: Sequence[Side], tls: ObservedTls, *, keeps_both
     return replace(distrusting[-1] if distrusting else wanted, serves_plain=serves_plain, authorities=both)
 
 
-def _certificates(bundle: str) -> set[str]:
-    return {one.decode() for one in plain_certificates(bundle.encode())}
+@lru_cache(maxsize=1024)
+def _certificates(bundle: str) -> frozenset[str]:
+    return frozenset(one.decode() for one in plain_certificates(bundle.encode()))
 
 
 def _shared_host_name(wanted: Side, present: Sequence[Side], observed: Observed) -> str | None:

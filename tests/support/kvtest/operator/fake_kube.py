@@ -7,8 +7,10 @@ pods, server-side apply by a single manager, and watches. It has no controllers:
 import asyncio
 import inspect
 import random
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, Final
 
 from kvoperator.clients.kube import (
@@ -104,7 +106,8 @@ class FakeKube:
         """Report what has happened, except for the delayed events, and end."""
         if not self._forgotten <= since <= self._version:
             raise KubeUnavailableError("too old resource version", code=410)
-        news = [event for event in self._events if event.plural == resource.plural and event.version > since]
+        first = bisect_right(self._events, since, key=attrgetter("version"))
+        news = [event for event in self._events[first:] if event.plural == resource.plural]
         delayed = self.delay(len(news))
         for event in news[: len(news) - delayed]:
             was_selected = event.before is not None and has_labels(event.before, labels)
@@ -222,8 +225,8 @@ class FakeKube:
     def all(self, resource: ResourceType, namespace: str) -> Iterator[Manifest]:
         """Leaves out the pods of archiver, follower and readers: callers take every pod for a voter's."""
         others = ("-archiver-0", "-follower-0")
-        for plural, space, name in sorted(self._objects):
-            if (plural, space) == (resource.plural, namespace) and not (
+        for plural, space, name in sorted([key for key in self._objects if key[0] == resource.plural]):
+            if space == namespace and not (
                 name.endswith(others) or ("-reader-" in name and plural != "events")
             ):
                 yield self._objects[plural, space, name]
@@ -354,9 +357,9 @@ class Mixed:
 def _copy(value: Any) -> Any:
     """Copy an object made of JSON types, much faster than ``copy.deepcopy``."""
     if isinstance(value, dict):
-        return {key: _copy(inner) for key, inner in value.items()}
+        return {key: inner if type(inner) is str else _copy(inner) for key, inner in value.items()}
     if isinstance(value, list):
-        return [_copy(inner) for inner in value]
+        return [inner if type(inner) is str else _copy(inner) for inner in value]
     return value
 
 

@@ -26,8 +26,8 @@ __all__ = [
 
 
 async def settled(replicas: int = 3, **spec: Any) -> World:
-    world = World(21, replicas=replicas, spec=spec)
-    await world.settle()
+    """Tests share the founding, so patch the operator only afterwards."""
+    world = await World.founded(21, replicas=replicas, spec=spec)
     await turns(world, 3)
     world.log.clear()
     return world

@@ -8,11 +8,12 @@ identity. Every request of the operator is checked against the safety rules; bre
 Nothing here waits. Time is a number, and each part acts only when `step` selects it.
 """
 
+import copy
 import random
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Self
 
 from kvclient.tokens import Credentials
 from kvoperator.base.kind import Tools
@@ -75,6 +76,8 @@ OLD_IMAGES = (OLDEST_IMAGE, "node:a700486")
 CRASHING_VERSION = "crashes"
 HANGING_VERSION = "hangs"
 """Its members run, but never serve."""
+
+_founded: dict[object, Any] = {}
 
 
 class InvariantError(AssertionError):
@@ -199,6 +202,20 @@ class World:
                 "spec": {"replicas": replicas, "storage": {"size": "1Gi"}, **(spec or {})},
             },
         )
+
+    @classmethod
+    async def founded(cls, seed: int, *, replicas: int = 3, spec: dict[str, Any] | None = None) -> Self:
+        """A settled cluster with a new operator. It is built once for the same arguments, and then copied."""
+        key = cls, seed, replicas, repr(spec), tuple(lane.propose for lane in all_lanes().values())
+        if key not in _founded:
+            original = cls(seed, replicas=replicas, spec=spec)
+            await original.settle()
+            original.kube.forget_events()
+            del original.reconciler, original.users, original.cache  # metrics can't be copied
+            _founded[key] = original
+        world = copy.deepcopy(_founded[key])
+        world.restart_operator()
+        return world
 
     def clock(self) -> float:
         return self.now_s
@@ -785,21 +802,16 @@ class World:
                 return
             is_ready = not member.is_learner and self._is_caught_up(process)
 
-        def change(pod: Manifest) -> None:
-            statuses = pod["status"].get("containerStatuses") or [{}]
-            pod["status"] = {
-                "phase": "Running",
-                "conditions": [{"type": "Ready", "status": str(is_ready)}],
-                "containerStatuses": [
-                    {
-                        "name": names.CONTAINER,
-                        "state": {"running": {}},
-                        "lastState": statuses[0].get("lastState", {}),
-                    }
-                ],
-            }
-
-        self.kube.update(PODS, pod, change)
+        last_state = (pod["status"].get("containerStatuses") or [{}])[0].get("lastState", {})
+        status = {
+            "phase": "Running",
+            "conditions": [{"type": "Ready", "status": str(is_ready)}],
+            "containerStatuses": [
+                {"name": names.CONTAINER, "state": {"running": {}}, "lastState": last_state}
+            ],
+        }
+        if pod["status"] != status:
+            self.kube.update(PODS, pod, lambda one: one.update(status=status))
 
     def _show_exit(self, pod: Manifest, code: int, message: str = "") -> None:
         ended = {"terminated": {"exitCode": code, "message": message, "finishedAt": to_timestamp(self.now_s)}}

@@ -2,6 +2,7 @@
 
 import base64
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
@@ -31,7 +32,8 @@ def _pair(secret: Manifest | None, stem: str = "tls") -> KeyPair:
     return KeyPair(_data(secret, f"{stem}.crt"), _data(secret, f"{stem}.key"))
 
 
-def _expiries_s(bundle: bytes) -> dict[bytes, float]:
+@lru_cache(maxsize=1024)
+def _expiries_s(bundle: bytes) -> Mapping[bytes, float]:
     """The readable certificates of a bundle, and when they expire."""
     found = {}
     for one in plain_certificates(bundle):
