@@ -436,6 +436,16 @@ async def test_a_stream_that_is_opened_during_an_election_continues_after_it(ser
     assert kinds(await stream.next()) == [("PUT", b"a", 2)]
 
 
+async def test_a_stream_is_accepted_before_the_loss_of_the_leader_is_announced(served: ServedMember) -> None:
+    """Raft forgets a dead leader at once, and tells its listeners only later."""
+    served.member.leader_id = 0
+    stream = served.watch((("hasleader", "true"),))
+    await stream.create(b"a")
+    served.member.set_leader(1)
+    await served.put(b"a")
+    assert kinds(await stream.next()) == [("PUT", b"a", 2)]
+
+
 async def test_a_stream_that_is_opened_during_an_election_ends_with_those_that_were_open() -> None:
     async with serve(LocalMember(local_config(election_timeout_ms=50_000))) as served:
         served.member.set_leader(0)

@@ -315,7 +315,7 @@ def test_killed_members_cause_no_lost_or_repeated_changes(
         for path, watch in ((CONFIG_MAPS, cached), (SECRETS, uncached)):
             expected = sum(len(counter.versions) for counter in counters if counter.path == path)
             watch.wait_for(expected, what=f"all writes to {path}")
-            assert not watch.is_over, "the watch must survive the kills"
+            assert not watch.is_over, f"the watch of {path} ended after {watch.events[-1:]}"
     for counter in counters:
         watch = cached if counter.path == CONFIG_MAPS else uncached
         shown = [

@@ -48,6 +48,7 @@ class Streams:
         self._reasons: dict[asyncio.Task[object], KvError] = {}
         self._turn = this_scheduler().turn
         self._timer: asyncio.TimerHandle | None = None
+        self._is_leader_overdue = False
         self._unsubscribe: Callable[[], None] = self._member.consensus.on_leader_change(self._leader_changed)
         self._leader_changed()
 
@@ -125,12 +126,13 @@ class Streams:
         except NoLeaderError:
             # When a member dies, its clients move to others, which have no leader yet either.  Accept their
             # streams for as long as existing ones may stay open; in etcd these clients lose their watches.
-            if self._timer is None:
+            if self._is_leader_overdue:
                 raise
         if self._gate.is_stopping and not is_finite:
             raise StoppedError
 
     def _leader_changed(self) -> None:
+        self._is_leader_overdue = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -140,6 +142,7 @@ class Streams:
 
     def _leader_missing(self) -> None:
         self._timer = None
+        self._is_leader_overdue = True
         self._end([task for task, needs_leader in self._open.items() if needs_leader], NoLeaderError())
 
     def _end(self, tasks: Sequence[asyncio.Task[object]], error: KvError) -> None:
