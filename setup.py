@@ -29,7 +29,8 @@ C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
 OPT_LEVEL = os.environ.get("MYPYC_OPT_LEVEL", "2")
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
-api/catch_up api/gate api/services/kv api/services/reading api/services/watch api/token_wait
+api/catch_up api/gate api/load/cost api/load/flow api/load/usage
+api/services/kv api/services/reading api/services/watch api/services/writing api/token_wait
 apply/applier apply/checks
 apply/cluster_commands apply/commands apply/updates apply/writes apply/written base/counting base/pieces
 base/turn lease/lessor mvcc/compaction mvcc/events mvcc/key_blocks mvcc/key_index mvcc/loading mvcc/operations

@@ -19,6 +19,7 @@ BOTH_TRANSPORTS = (
     "from_disk",
     "kv_service",
     "lease_service",
+    "load_service",
     "maintenance_service",
     "range_stream",
     "watch_service",

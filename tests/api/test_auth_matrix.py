@@ -23,6 +23,7 @@ from kvnode.pb import history_pb2 as history
 from kvnode.pb import lock_pb2 as lock
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.health_pb2 import HealthCheckRequest
+from kvnode.pb.load_pb2 import TopRequest
 from kvnode.rpc.gateway.routes import METHOD_OF_PATH
 from kvnode.rpc.gateway.server import Gateway
 from kvnode.rpc.http import HttpServer
@@ -203,6 +204,7 @@ CASES = [
     Case("/kvcluster.History/Status", history.HistoryStatusRequest(), ANY_USER),
     Case("/kvcluster.History/RevisionAt", history.RevisionAtRequest(), ANY_USER),
     Case("/kvcluster.History/Stamps", history.StampsRequest(), ANY_USER),
+    Case("/kvcluster.Load/Top", TopRequest(), ANY_USER),
     Case(FOLLOW + "Status", follow.FollowStatusRequest(), ANY_USER),
     Case(FOLLOW + "Step", follow.FollowRequest(step=follow.FollowRequest.FORCE_SWITCH), ROOT),
     Case(FOLLOW + "Relay", follow.RelayRequest(), ROOT),

@@ -436,19 +436,18 @@ class _SlowMember(LocalMember):
     def __init__(self) -> None:
         super().__init__()
         self.holds_writes = False
-        self.held_writes: list[asyncio.Future[None]] = []
+        self.held_writes: list[tuple[Any, ...]] = []
 
-    async def propose_and_wait(self, kind: CommandKind, payload: bytes, *args: Any, **kwargs: Any) -> Any:
+    def propose(self, *write: Any) -> None:
         if self.holds_writes:
-            held = asyncio.get_running_loop().create_future()
-            self.held_writes.append(held)
-            await held
-        return await super().propose_and_wait(kind, payload, *args, **kwargs)
+            self.held_writes.append(write)
+        else:
+            super().propose(*write)
 
     def release_writes(self) -> None:
         self.holds_writes = False
-        for held in self.held_writes:
-            held.set_result(None)
+        for write in self.held_writes:
+            self.propose(*write)
 
 
 async def test_keys_that_come_and_go_take_no_memory_while_the_owner_stays(

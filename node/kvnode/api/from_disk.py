@@ -16,7 +16,7 @@ from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode
 from kvnode.storage.errors import StorageClosedError
 
-__all__ = ["FRAGMENT", "FromDisk", "Part", "measured"]
+__all__ = ["FRAGMENT", "FromDisk", "Part", "counted", "measured"]
 
 Part = bytes | StoredPairs | StoredEvents
 
@@ -177,6 +177,13 @@ def measured(parts: list[Part], records: Records) -> Steps[list[Part]]:
     for part in parts:
         if not isinstance(part, bytes):
             yield from part.measure(records)
+    return parts
+
+
+def counted(steps: Steps[list[Part]], count: Callable[[int], None]) -> Steps[list[Part]]:
+    """Pass the size of an answer to ``count`` once it is known."""
+    parts = yield from steps
+    count(sum(map(len, parts)))
     return parts
 
 

@@ -12,6 +12,9 @@ from google.protobuf.message import Message
 
 from kvnode.api.answer_line import AnswerLine
 from kvnode.api.errors import LearnerNotSupportedError
+from kvnode.api.load.cost import CALL_US
+from kvnode.api.load.flow import USER, Flow, host_of
+from kvnode.api.load.usage import OTHER, Meter
 from kvnode.api.port import Call, UnaryCall, UnaryHandler
 from kvnode.apply.following import FillingError
 from kvnode.auth.caller import Caller
@@ -22,7 +25,7 @@ from kvnode.pb.rpc_pb2 import PutResponse, ResponseHeader
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import NoLeaderError, StoppedError
 from kvnode.server.unexpected import refusal_for
-from kvnode.status import KvError
+from kvnode.status import KvError, StatusCode
 from kvnode.storage.seal import FIRST_REVISION
 
 if TYPE_CHECKING:
@@ -39,6 +42,8 @@ _BEARER = "bearer "
 ANONYMOUS_BYTES: Final = 4096
 #: A request that waits takes this many times its size: as it came, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
+#: The clients of this many connections are remembered.
+MOST_FLOWS: Final = 10_000
 
 
 class Access(Enum):
@@ -64,6 +69,11 @@ class Gate:
 
     def __init__(self, member: MemberPort) -> None:
         self.member = member
+        self.hub = member.hub
+        self.now_s = asyncio.get_running_loop().time
+        self.meter = Meter(self.now_s())
+        #: The connections that were used lately, by address.
+        self.flows: dict[str, Flow] = {}
         #: True after the first signal to stop: probes report it, and new streams are refused.
         self.is_stopping = False
         self.answer_line = AnswerLine(member.memory.answers)
@@ -144,6 +154,37 @@ class Gate:
             return Caller(call.common_name, auth.revision)
         raise UserEmptyError
 
+    def flow(self, call: Call) -> Flow:
+        """Return whom a call counts for.  This grants nothing, so it may be slightly out of date."""
+        peer = call.peer
+        credential = (token_of(call) or call.common_name) if self.member.applier.auth.is_enabled else None
+        flow = self.flows.get(peer)
+        if flow is None or flow.credential != credential:
+            if len(self.flows) >= MOST_FLOWS:
+                self.flows.clear()
+            flow = self.flows[peer] = self._identify(call, credential)
+        return flow
+
+    def _identify(self, call: Call, credential: str | None) -> Flow:
+        try:
+            caller = self.caller(call)
+        except KvError:
+            caller = None
+        if caller is None:
+            return Flow(host_of(call.peer), call.peer)
+        flow = Flow(USER + caller.user.encode(), call.peer, self.member.applier.auth.is_root(caller))
+        flow.credential = credential
+        return flow
+
+    def client_of(self, call: Call) -> str:
+        return self.flow(call).client.decode()
+
+    def fail(self, call: UnaryCall, client: bytes, prefix: bytes | None, error: KvError) -> None:
+        """End a call, and count it if it was refused for a lack of resources."""
+        if error.code is StatusCode.RESOURCE_EXHAUSTED:
+            self.meter.count_refusal(client, prefix)
+        call.fail(error.code, error.message)
+
     def reader(self, call: Call) -> Caller | None:
         """Like ``caller``, but for reads, which this member checks against its own users and roles.
 
@@ -214,7 +255,8 @@ class Gate:
             has_revision: Whether the header contains the store's revision.
         """
 
-        async def answer(request: RequestT, call: UnaryCall) -> None:
+        async def answer(request: RequestT, call: UnaryCall, size_bytes: int) -> None:
+            client, data = self.flow(call).client, b""
             try:
                 # Calls that arrive together wait for different turns, because each may compute for
                 # milliseconds.
@@ -224,10 +266,11 @@ class Gate:
                     # All responses have it in the same field, so one type can stand for all.
                     self.fill(cast(PutResponse, response).header, has_revision=has_revision)
             except Exception as error:
-                refusal = refusal_for(error, request_type.__name__)
-                call.fail(refusal.code, refusal.message)
+                self.fail(call, client, None, refusal_for(error, request_type.__name__))
             else:
-                call.reply(response.SerializeToString())
+                data = response.SerializeToString()
+                call.reply(data)
+            self.meter.count(client, None, OTHER, CALL_US, size_bytes, len(data))
 
         def handler(payload: bytes, call: UnaryCall) -> None:
             self.check_service(call, allowed_on_learner=allowed_on_learner)
@@ -236,7 +279,7 @@ class Gate:
             request = request_type.FromString(payload)
             self.admit(call, access)
             charged_bytes = self.charge(payload)
-            task = asyncio.get_running_loop().create_task(answer(request, call))
+            task = asyncio.get_running_loop().create_task(answer(request, call, len(payload)))
             self._running[task] = call if is_cancellable else None
             task.add_done_callback(self._running.pop)
             if charged_bytes:

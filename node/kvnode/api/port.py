@@ -142,6 +142,8 @@ class UnaryMethod(NamedTuple):
 
     path: str
     handler: UnaryHandler
+    #: Returns the name of a call's client, for logs.
+    client_of: Callable[[Call], str] | None = None
 
 
 class StreamMethod(NamedTuple):

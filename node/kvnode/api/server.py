@@ -17,6 +17,7 @@ from kvnode.api.services.health import HealthService
 from kvnode.api.services.history import HistoryService
 from kvnode.api.services.kv import KvService
 from kvnode.api.services.lease import LeaseService
+from kvnode.api.services.load import LoadService
 from kvnode.api.services.lock import LockService
 from kvnode.api.services.maintenance import MaintenanceService
 from kvnode.api.services.passwords import Passwords
@@ -37,11 +38,12 @@ class Services:
     """Created once the member knows its identity; methods missing here are unimplemented."""
 
     def __init__(self, member: MemberPort, audit: AuditLog | None = None) -> None:
-        gate = self._gate = Gate(member)
+        gate = self.gate = Gate(member)
         self._streams = Streams(gate)
         self.probes = Probes(gate)
         self._passwords = Passwords(member.config.bcrypt_cost)
         self._watch = WatchService(gate, self._streams)
+        self._load = LoadService(gate)
         leases = LeaseService(gate, self._streams)
         queueing = Queueing(gate, leases)
         methods: Sequence[Method] = (
@@ -54,6 +56,7 @@ class Services:
             *HealthService(gate, self._streams).methods(),
             *FollowService(gate, self._streams).methods(),
             *HistoryService(gate).methods(),
+            *self._load.methods(),
             *LockService(gate, queueing).methods(),
             *ElectionService(gate, self._streams, queueing).methods(),
         )
@@ -64,7 +67,7 @@ class Services:
 
     async def refusal_of(self, call: Call) -> KvError | None:
         """Return why a caller is not accepted, or None if it is accepted or auth is off."""
-        return await refusal_of(self._gate, call)
+        return await refusal_of(self.gate, call)
 
     @property
     def watch_streams(self) -> int:
@@ -77,5 +80,6 @@ class Services:
         From now on the probes report that this member is stopping.
         """
         self._streams.close()
-        self._gate.end_cancellable_calls()
+        self.gate.end_cancellable_calls()
         self._passwords.close()
+        self._load.close()

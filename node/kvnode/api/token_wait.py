@@ -27,7 +27,7 @@ def waiting_for_token(gate: Gate, method: Method) -> Method:
     The wrapper also turns a unary handler's ``KvError`` or ``DecodeError`` into a gRPC error.
     """
     if isinstance(method, UnaryMethod):
-        return method._replace(handler=_unary(gate, method.handler))
+        return method._replace(handler=_unary(gate, method.handler), client_of=gate.client_of)
     series = method.series
     if series is not None:
         # All streams share one handler.  A wrapper for each would leave a cycle behind.

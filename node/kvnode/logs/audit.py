@@ -26,7 +26,16 @@ from google.protobuf.message import DecodeError, Message
 
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import AuditWhenFull
-from kvnode.pb import auth_pb2, election_pb2, health_pb2, history_pb2, lock_pb2, readers_pb2, rpc_pb2
+from kvnode.pb import (
+    auth_pb2,
+    election_pb2,
+    health_pb2,
+    history_pb2,
+    load_pb2,
+    lock_pb2,
+    readers_pb2,
+    rpc_pb2,
+)
 from kvnode.server.errors import ExitCode, StartError
 
 __all__ = ["AuditLog", "AuditRecord", "describe", "encode_record"]
@@ -42,7 +51,7 @@ RETRY_S: Final = 1.0
 CLOSE_S: Final = 1.0
 
 #: Importing these modules registers the services' descriptions.
-_LOADED = (auth_pb2, election_pb2, health_pb2, history_pb2, lock_pb2, readers_pb2, rpc_pb2)
+_LOADED = (auth_pb2, election_pb2, health_pb2, history_pb2, load_pb2, lock_pb2, readers_pb2, rpc_pb2)
 
 #: The only request fields that are written: they say what a request is about.
 _LOGGED_FIELDS: Final = frozenset({

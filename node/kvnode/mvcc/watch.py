@@ -14,7 +14,7 @@ The hub belongs to one thread and uses no clock.  ``create`` never calls the sin
 
 import sys
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
@@ -141,6 +141,8 @@ class WatchHub:
         self.held = HeldEvents()
         #: How many bytes of events one revision or slice may encode.  Further batches stay on disk.
         self.encoded_limit_bytes = sys.maxsize
+        #: Gets all changes that ``notify`` gets, to count them.
+        self.on_changes: Callable[[Sequence[Change]], None] = _ignore
 
     def __len__(self) -> int:
         """The number of watchers."""
@@ -160,6 +162,14 @@ class WatchHub:
     def needs_catch_up(self) -> bool:
         """Whether any watcher is unsynced, so that ``catch_up`` has work to do."""
         return bool(self._unsynced or self._blocked)
+
+    def count_watchers(self, key: bytes) -> int:
+        """Return how many watchers would get a change of ``key`` at once."""
+        count = 0
+        if len(self._synced):
+            for group in self._synced.matches(key):
+                count += len(group.members)
+        return count
 
     def create(self, spec: WatchSpec, sink: Sink) -> Watcher:
         """Add a watcher.  Only ``notify`` and ``catch_up`` call its sink.
@@ -198,7 +208,17 @@ class WatchHub:
         compacted records between the steps.
         """
         self.revision = revision
+        if len(changes) > STEP_COUNT:
+            return self._notify_many(revision, changes)
+        self.on_changes(changes)
         return self._notify(revision, changes) if len(self._synced) else ()
+
+    def _notify_many(self, revision: int, changes: Sequence[Change]) -> Steps[None]:
+        if len(self._synced):
+            yield from self._notify(revision, changes)
+        for start in range(0, len(changes), STEP_COUNT):
+            yield None
+            self.on_changes(changes[start : start + STEP_COUNT])
 
     def _notify(self, revision: int, changes: Sequence[Change]) -> Steps[None]:
         self._is_notifying = True
@@ -427,6 +447,10 @@ class WatchHub:
             self._synced.discard(watcher)
         self._unsynced.pop(watcher, None)
         self._blocked.pop(watcher, None)
+
+
+def _ignore(changes: Sequence[Change]) -> None:
+    pass
 
 
 class _Events:

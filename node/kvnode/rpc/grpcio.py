@@ -22,7 +22,7 @@ from kvnode.config.urls import Url
 from kvnode.net.sockets import remove_stale_socket
 from kvnode.net.tls_log import log_rejected
 from kvnode.rpc.listen import ListenError, require_free
-from kvnode.rpc.stats import CLIENT_VERSION, MethodStats, RpcStats, counted, log_slow
+from kvnode.rpc.stats import CLIENT_VERSION, MethodStats, RpcStats, counted
 from kvnode.rpc.tls import CallerCheck, CertificateFiles, caller_name
 from kvnode.status import KvError, StatusCode
 
@@ -38,7 +38,7 @@ class GrpcServer:
     """Serves methods on any number of addresses."""
 
     def __init__(self, config: NodeConfig) -> None:
-        self.stats = RpcStats()
+        self.stats = RpcStats(config.warning_unary_request_duration_s)
         self._config = config
         self._server = aio.server(options=_options(config))
         self._callers: CallerCheck | None = None
@@ -91,7 +91,6 @@ class GrpcServer:
         self, method: UnaryMethod
     ) -> Callable[[bytes, aio.ServicerContext[bytes, bytes]], Awaitable[bytes]]:
         stats = self.stats.of(method.path, "unary")
-        slow_s = self._config.warning_unary_request_duration_s
         now_s = asyncio.get_running_loop().time
 
         async def serve(request: bytes, context: aio.ServicerContext[bytes, bytes]) -> bytes:
@@ -105,8 +104,8 @@ class GrpcServer:
                 return await context.abort(_GRPC_CODES[error.code], error.message)
             finally:
                 took_s = now_s() - begun_s
-                if took_s > slow_s > 0:
-                    log_slow(method.path, took_s, slow_s, len(request), context.peer())
+                if took_s > self.stats.slow_s > 0:
+                    self.stats.log_slow(method.path, method.client_of, call, request, len(request), took_s)
             self.stats.sent_bytes += len(answer)
             return answer
 

@@ -3,14 +3,16 @@
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypeVar
 
+from kvnode.api.port import Call
+from kvnode.api.request_keys import keys_in
 from kvnode.base.counting import Histogram
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode
 
-__all__ = ["CLIENT_VERSION", "ClientStats", "MethodStats", "RpcStats", "counted", "log_slow"]
+__all__ = ["CLIENT_VERSION", "LOGGED_BYTES", "ClientStats", "MethodStats", "RpcStats", "counted"]
 
 logger = logging.getLogger(__name__)
 
@@ -24,6 +26,11 @@ _MAX_VERSIONS: Final = 32
 
 #: Prometheus' customary bounds for request durations, in seconds.
 DURATION_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+
+#: The warning about a slow request looks for keys in this much of it.
+LOGGED_BYTES: Final = 512
+#: Under overload every request is slow, and a warning for each would add to the load.
+WARNINGS_PER_S: Final = 20
 
 
 class MethodStats:
@@ -57,7 +64,10 @@ class ClientStats:
 class RpcStats:
     """Counters of a transport."""
 
-    def __init__(self) -> None:
+    def __init__(self, slow_s: float = 0.0) -> None:
+        #: Unary calls that take longer are logged.  0 means none.
+        self.slow_s = slow_s
+        self._warned_second = self._warnings = self._unlogged = 0
         self.methods: dict[str, MethodStats] = {}
         #: By version.
         self.clients: dict[str, ClientStats] = {}
@@ -79,6 +89,35 @@ class RpcStats:
         if version is None or not _VERSION.fullmatch(version) or len(self.clients) >= _MAX_VERSIONS:
             version = "unknown"
         return self.clients.setdefault(version, ClientStats())
+
+    def log_slow(
+        self,
+        path: str,
+        client_of: Callable[[Call], str] | None,
+        call: Call,
+        beginning: bytes,
+        size_bytes: int,
+        took_s: float,
+    ) -> None:
+        """Log a unary call that took longer than ``slow_s``."""
+        second = int(asyncio.get_running_loop().time())
+        self._warnings = self._warnings + 1 if second == self._warned_second else 1
+        self._warned_second = second
+        if self._warnings > WARNINGS_PER_S:
+            self._unlogged += 1
+            return
+        fields = {
+            "method": path,
+            "took_s": round(took_s, 3),
+            "limit_s": self.slow_s,
+            "request_bytes": size_bytes,
+            "peer": call.peer,
+            "client": client_of(call) if client_of else "",
+            "keys": keys_in(path, beginning[:LOGGED_BYTES]),
+        }
+        if self._unlogged:
+            fields["unlogged_before"], self._unlogged = self._unlogged, 0
+        logger.warning("slow request", extra=fields)
 
     def all_methods(self) -> Iterable[MethodStats]:
         """Return the counters of all known methods, in a fixed order."""
@@ -103,17 +142,3 @@ async def counted(stats: MethodStats, serving: Awaitable[ResultT]) -> ResultT:
         if stats.kind == "unary":
             stats.duration_s.observe(now_s() - begun_s)
     return result
-
-
-def log_slow(path: str, took_s: float, limit_s: float, request_bytes: int, peer: str) -> None:
-    """Log a unary call that took longer than ``limit_s``."""
-    logger.warning(
-        "slow request",
-        extra={
-            "method": path,
-            "took_s": round(took_s, 3),
-            "limit_s": limit_s,
-            "request_bytes": request_bytes,
-            "peer": peer,
-        },
-    )

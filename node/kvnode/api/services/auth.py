@@ -14,6 +14,7 @@ from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Access, Gate
 from kvnode.api.port import Call, Method, UnaryHandler, UnaryMethod
 from kvnode.api.services.passwords import Passwords
+from kvnode.api.services.writing import AwaitedWrite
 from kvnode.apply.commands import CommandKind, encode_authenticate
 from kvnode.auth.caller import ANONYMOUS
 from kvnode.auth.errors import (
@@ -178,7 +179,7 @@ class AuthService:
         payload = request.SerializeToString()
         if len(payload) > self._member.config.max_request_bytes:
             raise RequestTooLargeError
-        return await self._member.consensus.propose_and_wait(kind, payload, self._gate.caller(call))
+        return await AwaitedWrite(self._gate, call, kind, payload, self._gate.caller(call), []).response()
 
 
 def _has_role(user: User | None, role: str) -> bool:

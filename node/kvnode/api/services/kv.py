@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
+from kvnode.api.load.cost import operations_in, ranges_cost_us
 from kvnode.api.port import Method, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.api.services.copying_writes import CopyingWrites, copies_in
 from kvnode.api.services.large_responses import LargeResponses
@@ -22,6 +23,7 @@ from kvnode.api.services.large_writes import check_write_fits
 from kvnode.api.services.long_ranges import LongRanges
 from kvnode.api.services.range_stream import RangeStreams
 from kvnode.api.services.reading import Read
+from kvnode.api.services.writing import UnaryWrite
 from kvnode.api.streams import Streams
 from kvnode.apply.checks import (
     check_delete_range,
@@ -36,7 +38,6 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.txn import check_comparisons
 from kvnode.apply.updates import read_get, read_put, read_puts
-from kvnode.apply.written import Written
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
@@ -96,29 +97,32 @@ class KvService:
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
-        if read_put(payload)[0]:  # a plain put is always valid
-            self._propose(CommandKind.PUT, payload, call)
+        key = read_put(payload)[0]
+        if key:  # a plain put is always valid
+            self._write(CommandKind.PUT, payload, call, [key]).start()
             return
         request = PutRequest.FromString(payload)
         check_put(request)
         if len(request.key) > LONG_KEY_BYTES:
             self._check_fits(TxnRequest(success=[RequestOp(request_put=request)]), call)
-        reply = partial(self._reply_with_pairs, call) if request.prev_kv else None
-        self._propose(CommandKind.PUT, payload, call, reply, 1 if request.ignore_value else 0)
+        write = self._write(CommandKind.PUT, payload, call, [request.key], request.prev_kv)
+        self._start(write, 1 if request.ignore_value else 0)
 
     def delete_range(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
         request = DeleteRangeRequest.FromString(payload)
         check_delete_range(request)
+        write = self._write(CommandKind.DELETE_RANGE, payload, call, [request.key], True)
         if request.range_end:
-            self._check_fits(request, call)
-        self._propose(CommandKind.DELETE_RANGE, payload, call, partial(self._reply_with_pairs, call))
+            self._weigh(write, request)
+        write.start()
 
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
         self._gate.check_service(call)
-        if read_puts(payload, self._max_txn_ops) is not None:
-            self._propose(CommandKind.TXN, payload, call)
+        update = read_puts(payload, self._max_txn_ops)
+        if update is not None:
+            self._write(CommandKind.TXN, payload, call, update.keys).start()
             return
         check_txn_size(payload, self._max_txn_ops)
         request = TxnRequest.FromString(payload)
@@ -126,8 +130,7 @@ class KvService:
         if puts is not None:
             if len(payload) > LONG_KEY_BYTES and any(len(put.key) > LONG_KEY_BYTES for put in puts):
                 self._check_fits(request, call)
-            reply = partial(self._reply_with_pairs, call) if puts[0].prev_kv else None
-            self._propose(CommandKind.TXN, payload, call, reply)
+            self._write(CommandKind.TXN, payload, call, [put.key for put in puts], puts[0].prev_kv).start()
             return
         check_txn(request, self._max_txn_ops)
         try:
@@ -138,12 +141,20 @@ class KvService:
             if self._is_permitted(request, call):
                 raise
         if not is_read_only(request):
-            self._check_fits(request, call)
-            self._propose(
-                CommandKind.TXN, payload, call, partial(self._reply_with_pairs, call), copies_in(request)
+            write = self._write(
+                CommandKind.TXN, payload, call, [op.key for op in operations_in(request)], True
             )
+            self._weigh(write, request)
+            self._start(write, copies_in(request))
             return
         Read(self._gate, self._long_ranges, payload, request, call).start(_is_serializable(request))
+
+    def _weigh(self, write: UnaryWrite, request: TxnRequest | DeleteRangeRequest) -> None:
+        """Check the memory for a write's ranges, and add their cost."""
+        self._check_fits(request, write.call)
+        cost_us = ranges_cost_us(self._member.applier.store, request)
+        if cost_us and self._is_permitted(request, write.call):
+            write.cost_us += cost_us
 
     def _check_fits(self, request: TxnRequest | DeleteRangeRequest, call: UnaryCall) -> None:
         try:
@@ -169,51 +180,33 @@ class KvService:
     def compact(self, payload: bytes, call: UnaryCall) -> None:
         """Discard old revisions; with ``physical``, wait until this member has deleted them."""
         self._gate.check_service(call)
-        if not CompactionRequest.FromString(payload).physical:
-            self._propose(CommandKind.COMPACT, payload, call)
-            return
+        is_physical = CompactionRequest.FromString(payload).physical
+        write = self._write(CommandKind.COMPACT, payload, call, [])
+        if is_physical:
+            write.reply = self._reply_when_deleted
+        write.start()
 
-        def reply_when_deleted(response: Message) -> None:
-            _CompactionWaiter(self._member, lambda: self._reply(response, call)).check()
-
-        self._propose(CommandKind.COMPACT, payload, call, then=reply_when_deleted)
-
-    def _propose(
-        self,
-        kind: CommandKind,
-        payload: bytes,
-        call: UnaryCall,
-        then: Callable[[Message], None] | None = None,
-        copies: int = 0,
-    ) -> None:
+    def _write(
+        self, kind: CommandKind, payload: bytes, call: UnaryCall, keys: list[bytes], has_pairs: bool = False
+    ) -> UnaryWrite:
         if len(payload) > self._max_request_bytes:
             raise RequestTooLargeError
-        caller = self._gate.caller(call) if self._member.applier.auth.is_enabled else None
+        return UnaryWrite(
+            self._gate, call, kind, payload, keys, self._reply_with_pairs if has_pairs else None
+        )
 
-        def done(result: Message | Written | KvError) -> None:
-            if isinstance(result, Written):
-                call.reply(result.encoded(self._gate.encoded_header(result.revision)))
-            elif isinstance(result, KvError):
-                call.fail(result.code, result.message)
-            elif then is not None:
-                then(result)
-            else:
-                self._reply(result, call)
-
+    def _start(self, write: UnaryWrite, copies: int) -> None:
         if copies:
-            propose = partial(self._member.consensus.propose, kind, payload, caller=caller)
-            self._copying.add(call, copies, len(payload), propose, done)
+            self._copying.add(write.call, copies, write.size_bytes, write.propose, write.finish)
         else:
-            self._member.consensus.propose(kind, payload, done, caller)
+            write.start()
 
-    def _reply(self, response: Message, call: UnaryCall) -> None:
-        # All responses have their header in the same field, so one type can stand for all.
-        self._gate.fill(cast(PutResponse, response).header)
-        call.reply(response.SerializeToString())
+    def _reply_when_deleted(self, write: UnaryWrite, response: Message) -> None:
+        _CompactionWaiter(self._member, partial(write.send, response)).check()
 
-    def _reply_with_pairs(self, call: UnaryCall, response: Message) -> None:
+    def _reply_with_pairs(self, write: UnaryWrite, response: Message) -> None:
         self._gate.fill(cast(PutResponse, response).header)
-        self._large.reply(response, call)
+        self._large.reply(response, write.call, write.count_answer)
 
 
 def _is_serializable(request: TxnRequest) -> bool:

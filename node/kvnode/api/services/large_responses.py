@@ -3,11 +3,11 @@
 A response may have stubs in place of previous pairs (``Store.previous_pair``).  Those are sent from disk.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kvnode.api.from_disk import FromDisk, Part
+from kvnode.api.from_disk import FromDisk, Part, counted
 from kvnode.api.gate import Gate
 from kvnode.api.port import UnaryCall
 from kvnode.base.scheduler import Priority, this_scheduler
@@ -37,20 +37,26 @@ class LargeResponses:
         self._unfinished = 0
         self._from_disk = FromDisk(gate)
 
-    def reply(self, response: Any, call: UnaryCall) -> None:
-        """Answer a write, now or later."""
+    def reply(self, response: Any, call: UnaryCall, sent: Callable[[int], None]) -> None:
+        """Answer a write, now or later.  ``sent`` gets the size of the answer."""
         groups = [pairs for pairs in _pairs_in(response) if pairs]
         count = sum(map(len, groups))
         if any(not pairs[-1].key for pairs in groups):  # stubs come last
             records = self._from_disk.records()
             note = f"the write was applied at revision {response.header.revision}, but its answer failed: "
             held_bytes = 2 * response.ByteSize() + count * STUB_BYTES
-            self._from_disk.reply(call, _serialize(response, records), records, held_bytes, note)
+            self._from_disk.reply(
+                call, counted(_serialize(response, records), sent), records, held_bytes, note
+            )
         elif count <= FEW_PAIRS or self._unfinished >= LIMIT_COUNT:
-            call.reply(response.SerializeToString())
+            answer = response.SerializeToString()
+            sent(len(answer))
+            call.reply(answer)
         else:
             self._unfinished += 1
-            this_scheduler().start(_serialize(response, None), Priority.CLIENT, partial(self._send, call))
+            this_scheduler().start(
+                counted(_serialize(response, None), sent), Priority.CLIENT, partial(self._send, call)
+            )
 
     def _send(self, call: UnaryCall, parts: list[bytes] | Exception) -> None:
         self._unfinished -= 1

@@ -4,13 +4,13 @@ Once such a write is in the log, no member can refuse it.  A member that it kill
 start.  So the member that proposes the write checks it against its own budget and state.
 """
 
-from collections.abc import Iterator
 from typing import Final
 
+from kvnode.api.load.cost import operations_in
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.revision import key_of
 from kvnode.mvcc.store import Store
-from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnRequest
+from kvnode.pb.rpc_pb2 import DeleteRangeRequest, RangeRequest, TxnRequest
 from kvnode.read.ranges import stop_of
 from kvnode.server.memory import MemoryBudget, MemoryBudgetError
 
@@ -25,7 +25,9 @@ VALUE_COPIES: Final = 4
 def check_write_fits(memory: MemoryBudget, store: Store, request: TxnRequest | DeleteRangeRequest) -> None:
     """Raise ``MemoryBudgetError`` if a write needs more memory than this process has left."""
     keys = copied_bytes = long_key_bytes = 0
-    for write in _writes(request):
+    for write in operations_in(request):
+        if isinstance(write, RangeRequest):
+            continue
         if isinstance(write, DeleteRangeRequest):
             keys += store.index.count(write.key, stop_of(write.range_end)) if write.range_end else 0
         elif write.ignore_value and (packed := store.index.latest(write.key)):
@@ -45,16 +47,3 @@ def check_write_fits(memory: MemoryBudget, store: Store, request: TxnRequest | D
             f"not enough memory: this write needs about {size_bytes >> 20} MiB, and was not applied; change "
             f"fewer keys at a time, or raise the members' memory limit of {memory.limit_bytes >> 20} MiB"
         )
-
-
-def _writes(request: TxnRequest | DeleteRangeRequest) -> Iterator[PutRequest | DeleteRangeRequest]:
-    """Yield the writes of all branches."""
-    if isinstance(request, DeleteRangeRequest):
-        yield request
-        return
-    for op in (*request.success, *request.failure):
-        which = op.WhichOneof("request")
-        if which == "request_txn":
-            yield from _writes(op.request_txn)
-        elif which in ("request_put", "request_delete_range"):
-            yield getattr(op, which)

@@ -12,7 +12,10 @@ from google.protobuf.message import DecodeError
 
 from kvnode.api.errors import malformed_message
 from kvnode.api.gate import Access, Gate
+from kvnode.api.load.cost import KEY_US, REQUEST_US
+from kvnode.api.load.usage import OTHER
 from kvnode.api.port import Call, Method, UnaryCall, UnaryMethod
+from kvnode.api.services.writing import AwaitedWrite
 from kvnode.api.streams import Streams
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import ANONYMOUS, Caller
@@ -73,17 +76,16 @@ class LeaseService:
         request.TTL = max(request.TTL, self._member.config.min_lease_ttl_s)
         if request.ID == 0:
             request.ID = self._new_lease_id()
-        result = await self._member.consensus.propose_and_wait(
-            CommandKind.LEASE_GRANT, request.SerializeToString()
-        )
-        return cast(LeaseGrantResponse, result)
+        write = AwaitedWrite(self._gate, call, CommandKind.LEASE_GRANT, request.SerializeToString(), None, [])
+        return cast(LeaseGrantResponse, await write.response())
 
     async def revoke(self, request: LeaseRevokeRequest, call: Call) -> LeaseRevokeResponse:
         """Revoke a lease and delete its keys, in one revision."""
-        result = await self._member.consensus.propose_and_wait(
-            CommandKind.LEASE_REVOKE, request.SerializeToString(), self._gate.caller(call)
-        )
-        return cast(LeaseRevokeResponse, result)
+        gate, payload = self._gate, request.SerializeToString()
+        write = AwaitedWrite(gate, call, CommandKind.LEASE_REVOKE, payload, gate.caller(call), [])
+        if (lease := self._member.applier.lessor.get(request.ID)) is not None:
+            write.cost_us += len(lease.keys) * KEY_US
+        return cast(LeaseRevokeResponse, await write.response())
 
     def keep_alive(self, payload: bytes, call: UnaryCall) -> None:
         """Renew a lease; TTL 0 means that it no longer exists."""
@@ -106,6 +108,7 @@ class LeaseService:
                 response.TTL = outcome
                 call.reply(response.SerializeToString())
 
+        gate.meter.count(gate.flow(call).client, None, OTHER, REQUEST_US, len(payload))
         member = gate.member
         (member.passing if member.applier.following.is_on else member.leases).renew(request.ID, done)
 

@@ -11,6 +11,7 @@ Large values that are not in the kernel's cache are prefetched in a thread.  The
 that syncs of the log wait behind only a few reads.
 """
 
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -18,8 +19,11 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from kvnode.api.from_disk import FromDisk, Part, measured
+from kvnode.api.from_disk import FromDisk, Part, counted, measured
 from kvnode.api.gate import REQUEST_COPIES, Gate
+from kvnode.api.load.cost import READ_BYTES_PER_US, first_key
+from kvnode.api.load.flow import Flow
+from kvnode.api.load.usage import PART, prefix_of
 from kvnode.api.port import UnaryCall, sender_in_parts
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Step, Steps
@@ -55,6 +59,9 @@ class _Reading:
     steps: Iterator[Step]
     #: What its request and its unfinished answer are charged with.
     request_bytes: int
+    flow: Flow
+    prefix: bytes
+    arrived_s: float
     held_bytes: int = 0
 
 
@@ -99,7 +106,13 @@ class LongRanges:
         if queue.held_bytes > LIMIT_BYTES or self._member.memory.is_tight:
             # There is no room for what the first step has read.
             (read, steps), step = _begin(view, request), None
-        reading = _Reading(call, check, read, steps, READING_BYTES + REQUEST_COPIES * request.ByteSize())
+        size_bytes, prefix = (
+            READING_BYTES + REQUEST_COPIES * request.ByteSize(),
+            prefix_of(first_key(request)),
+        )
+        reading = _Reading(
+            call, check, read, steps, size_bytes, self._gate.flow(call), prefix, self._gate.now_s()
+        )
         self._member.memory.requests.take(reading.request_bytes)
         view.hold()
         self._charge(queue, reading, read.held_bytes)
@@ -120,6 +133,7 @@ class LongRanges:
             reading, step = queue.readings[0], None
             # Not charged during its own step, because the transport charges a finished answer.
             self._charge(queue, reading, 0)
+            begun_s = time.perf_counter()
             try:
                 step = self._step(queue, reading)
             except StopIteration:
@@ -127,6 +141,8 @@ class LongRanges:
             except Exception as error:  # the other readings must go on
                 _fail(reading.call, error)
                 self._remove_first(queue)
+            cost_us = int((time.perf_counter() - begun_s) * 1e6)
+            self._gate.meter.count(reading.flow.client, reading.prefix, PART, cost_us)
             del reading
             if not queue.readings:
                 return
@@ -167,14 +183,21 @@ class LongRanges:
         reading.check()
         read = reading.read
         header = self._gate.encoded_header(read.view.revision)
+        count = partial(self._count_answer, reading.flow.client, reading.prefix, reading.arrived_s)
         if isinstance(read, RangeRead) and read.is_on_disk:
             records = self._from_disk.records()
             parts: list[Part] = [header, read.stored, *read.parts()]
             self._from_disk.reply(
-                reading.call, measured(parts, records), records, 8 * len(read.stored.versions)
+                reading.call, counted(measured(parts, records), count), records, 8 * len(read.stored.versions)
             )
         else:
-            reading.call.reply(header, read.parts())
+            rest = read.parts()
+            count(len(header) + sum(map(len, rest)))
+            reading.call.reply(header, rest)
+
+    def _count_answer(self, client: bytes, prefix: bytes, arrived_s: float, size_bytes: int) -> None:
+        took_s = self._gate.now_s() - arrived_s
+        self._gate.meter.count(client, prefix, PART, size_bytes // READ_BYTES_PER_US, 0, size_bytes, took_s)
 
     def _remove_first(self, queue: _Queue) -> None:
         reading = queue.readings.popleft()

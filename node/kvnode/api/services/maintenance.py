@@ -12,6 +12,8 @@ from typing import cast
 
 from kvnode.api.errors import WrongVersionFormatError
 from kvnode.api.gate import Access, Gate
+from kvnode.api.load.cost import WRITTEN_BYTES_PER_US
+from kvnode.api.load.usage import PART
 from kvnode.api.port import Call, Method, RpcError, StreamCall, StreamMethod, UnaryMethod
 from kvnode.api.streams import Streams, parse
 from kvnode.api.version import ETCD_VERSION
@@ -43,7 +45,7 @@ from kvnode.pb.rpc_pb2 import (
     StatusResponse,
 )
 from kvnode.server.errors import NoLeaderError, NotLeaderError
-from kvnode.status import StatusCode
+from kvnode.status import ReasonCode, StatusCode
 
 __all__ = ["MaintenanceService"]
 
@@ -163,8 +165,8 @@ class MaintenanceService:
             # The message as Go prints it, including the space at the end, because tools split this text.
             response.errors.append(f"memberID:{alarm.memberID} alarm:{AlarmType.Name(alarm.alarm)} ")
         if (state := member.applier.following.state).fenced_by:
-            # The first word is a code, which the operator reads.
-            response.errors.append(f"SWITCHED to {state.replaced_by}, so this cluster takes no writes")
+            text = f"SWITCHED to {state.replaced_by}, so this cluster takes no writes"
+            response.errors.append(f"{text} {ReasonCode.SWITCHED.tag()}")
         return response
 
     async def defragment(self, request: DefragmentRequest, call: Call) -> DefragmentResponse:
@@ -188,12 +190,13 @@ class MaintenanceService:
         async for payload in call:
             parse(SnapshotRequest, payload)
             break
-        digest = hashlib.sha256()
+        digest, client = hashlib.sha256(), self._gate.flow(call).client
         version = str(self._member.applier.cluster_version.version)
         async with aclosing(self._member.snapshots.stream(_wants_etcd_format(call))) as chunks:
             async for chunk, remaining_bytes in chunks:
                 self._member.applier.auth.check_root(caller)  # the user may have lost the role meanwhile
                 digest.update(chunk)
+                self._gate.meter.count(client, None, PART, len(chunk) // WRITTEN_BYTES_PER_US, 0, len(chunk))
                 part = SnapshotResponse(remaining_bytes=remaining_bytes, blob=chunk, version=version)
                 await _send_part(call, part)
         last = SnapshotResponse(remaining_bytes=0, blob=digest.digest(), version=version)

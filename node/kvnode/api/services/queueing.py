@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
+from kvnode.api.load.cost import first_key
 from kvnode.api.port import Call, RpcError
 from kvnode.api.services.contenders import Contenders
 from kvnode.api.services.lease import LeaseService
 from kvnode.api.services.long_ranges import LongRanges
+from kvnode.api.services.writing import AwaitedWrite
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.checks import check_range, check_txn
 from kvnode.apply.commands import CommandKind
@@ -156,8 +158,10 @@ class Queueing:
         payload = request.SerializeToString()
         if len(payload) > self._member.config.max_request_bytes:
             raise RequestTooLargeError
-        caller = MEMBER if call is None else self._gate.caller(call)
-        return await self._member.consensus.propose_and_wait(CommandKind.TXN, payload, caller)
+        if call is None:
+            return await self._member.consensus.propose_and_wait(CommandKind.TXN, payload, MEMBER)
+        gate, keys = self._gate, [first_key(request)]
+        return await AwaitedWrite(gate, call, CommandKind.TXN, payload, gate.caller(call), keys).response()
 
     async def _grant(self, call: Call) -> int:
         # Any user may create a lease, but this refuses anonymous callers.

@@ -10,10 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from array import array
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvnode.api.gate import Gate
+from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US
+from kvnode.api.load.usage import PART, READ, prefix_of
 from kvnode.api.port import RpcError, StreamCall
 from kvnode.api.streams import parse
 from kvnode.apply.checks import check_range
@@ -59,7 +64,7 @@ class RangeStreams:
     async def serve(self, call: StreamCall) -> None:
         """Answer the one request of a stream."""
         async for payload in call:
-            request = parse(RangeRequest, payload)
+            request, arrived_s = parse(RangeRequest, payload), self._gate.now_s()
             self._gate.check_service(call, allowed_on_learner=request.serializable)
             _check(request)
             if not request.serializable:
@@ -67,10 +72,16 @@ class RangeStreams:
             caller = self._gate.reader(call)
             if caller is not None:
                 self._member.applier.permissions.check_range(caller, request)
-            await self._answer(request, call, caller)
+            meter = partial(self._gate.meter.count, self._gate.flow(call).client, prefix_of(request.key))
+            try:
+                await self._answer(request, call, caller, partial(meter, PART))
+            finally:
+                meter(READ, CALL_US, len(payload), 0, self._gate.now_s() - arrived_s)
             return
 
-    async def _answer(self, request: RangeRequest, call: StreamCall, caller: Caller | None) -> None:
+    async def _answer(
+        self, request: RangeRequest, call: StreamCall, caller: Caller | None, meter: Callable[..., None]
+    ) -> None:
         cursor, target_bytes = _Cursor(self._member, request), self._member.config.max_request_bytes
         fields: list[bytes] = []
 
@@ -81,10 +92,11 @@ class RangeStreams:
             response = b"".join((before, *fields, after))
             # A client may not read for long, and the transport counts only what it was given.
             fields.clear()
+            meter(len(response) // READ_BYTES_PER_US, 0, len(response))
             await call.write(stream_prefix(len(response)), response)
 
         async with self._readers:
-            count = await self._finish(cursor.count())
+            count = await self._finish(cursor.count(), meter)
         has_more = not request.count_only and 0 < request.limit < count
         cursor.left = 0 if request.count_only else request.limit if has_more else count
         wanted = FIRST_PIECE
@@ -97,20 +109,23 @@ class RangeStreams:
                 self._answers.add(self._piece_bytes)
                 try:
                     # ``wanted`` is estimated from earlier pairs.  The next may be far larger.
-                    fields = await self._finish(cursor.piece(wanted, 2 * target_bytes))
+                    fields = await self._finish(cursor.piece(wanted, 2 * target_bytes), meter)
                 finally:
                     self._answers.add(-self._piece_bytes)
         # Only the last piece has a header, ``more`` and ``count``.
         await write(self._gate.encoded_header(cursor.revision), encode_ending(has_more, count))
 
-    async def _finish(self, steps: Steps[ResultT]) -> ResultT:
+    async def _finish(self, steps: Steps[ResultT], meter: Callable[..., None]) -> ResultT:
         scheduler = this_scheduler()
         while True:
             await scheduler.pause()
+            begun_s = time.perf_counter()
             try:
                 prefetch = next(steps)
             except StopIteration as done:
                 return cast(ResultT, done.value)
+            finally:
+                meter(int((time.perf_counter() - begun_s) * 1e6))
             if prefetch:
                 async with self._prefetching:
                     await asyncio.to_thread(prefetch)

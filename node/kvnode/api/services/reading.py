@@ -6,8 +6,12 @@ and collecting those took a tenth of a read's time.
 
 from __future__ import annotations
 
+import time
+
 from kvnode.api.answer_line import SMALL_BYTES
 from kvnode.api.gate import Gate
+from kvnode.api.load.cost import READ_BYTES_PER_US, REQUEST_US, first_key
+from kvnode.api.load.usage import READ, prefix_of
 from kvnode.api.port import UnaryCall
 from kvnode.api.services.long_ranges import LongRanges
 from kvnode.mvcc.view import View
@@ -26,8 +30,6 @@ class Read:
         request: the parsed request, or only the key of a plain get.
     """
 
-    __slots__ = ("_call", "_charged_bytes", "_gate", "_long_ranges", "_payload", "_request")
-
     def __init__(
         self,
         gate: Gate,
@@ -42,6 +44,9 @@ class Read:
         self._request = request
         self._call = call
         self._charged_bytes = 0
+        self._scanned_us = 0
+        self.flow = gate.flow(call)
+        self.arrived_s = gate.now_s()
 
     def start(self, is_serializable: bool) -> None:
         """Answer at once if ``is_serializable``, otherwise when local state is known to be current."""
@@ -52,36 +57,43 @@ class Read:
             self._gate.linearizable(self._answer)
 
     def _answer(self, error: KvError | None) -> None:
-        gate, call = self._gate, self._call
+        gate = self._gate
         self._release()
-        if error is None:
-            try:
-                gate.check_filled()
-                response = self._execute()
-                if response is None:
-                    return
-                if len(response) > SMALL_BYTES and gate.answer_line.must_wait():
-                    self._charged_bytes = gate.charge(self._payload)
-                    gate.answer_line.join(call, self._answer_large)
-                else:
-                    call.reply(response)
-                return
-            except KvError as refused:
-                call.fail(refused.code, refused.message)
-                return
-        call.fail(error.code, error.message)
+        if error is not None:
+            self._end(error)
+            return
+        try:
+            gate.check_filled()
+            response = self._execute()
+            if response is not None and len(response) > SMALL_BYTES and gate.answer_line.must_wait():
+                self._charged_bytes = gate.charge(self._payload)
+                gate.answer_line.join(self._call, self._answer_large)
+            else:
+                self._end(response)
+        except KvError as refused:
+            self._end(refused)
 
     def _answer_large(self) -> None:
         """Read again, now that there is room for a large answer."""
-        call = self._call
         self._release()
         try:
-            response = None if call.is_cancelled else self._execute()
-            if response is not None:
-                call.reply(response)
+            self._end(None if self._call.is_cancelled else self._execute())
         except Exception as error:
-            refusal = refusal_for(error, "a large answer")
-            call.fail(refusal.code, refusal.message)
+            self._end(refusal_for(error, "a large answer"))
+
+    def _end(self, outcome: bytes | KvError | None) -> None:
+        """Send the outcome if there is one, and count the request."""
+        gate, client, request, sent_bytes = self._gate, self.flow.client, self._request, 0
+        prefix = prefix_of(request if isinstance(request, bytes) else first_key(request))
+        if isinstance(outcome, bytes):
+            sent_bytes = len(outcome)
+            self._call.reply(outcome)
+        elif outcome is not None:
+            gate.fail(self._call, client, prefix, outcome)
+        cost_us = REQUEST_US + self._scanned_us + sent_bytes // READ_BYTES_PER_US
+        gate.meter.count(
+            client, prefix, READ, cost_us, len(self._payload), sent_bytes, gate.now_s() - self.arrived_s
+        )
 
     def _release(self) -> None:
         if self._charged_bytes:
@@ -102,7 +114,11 @@ class Read:
         if isinstance(request, RangeRequest) and is_one_key(request):
             view = View(applier.store)
             return self._gate.encoded_header(view.revision) + encode_key(view, request.key, request)
-        return self._long_ranges.read(self._call, request, self._check)
+        # A range is timed, because it may look at many more keys than it returns.
+        begun_s = time.perf_counter()
+        response = self._long_ranges.read(self._call, request, self._check)
+        self._scanned_us += int((time.perf_counter() - begun_s) * 1e6)
+        return response
 
     def _check(self) -> None:
         """Raise unless the caller has permission."""

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING
 from kvnode.api.catch_up import CatchUp
 from kvnode.api.from_disk import FRAGMENT, FromDisk
 from kvnode.api.gate import Gate
+from kvnode.api.load.cost import CALL_US, EVENT_US, READ_BYTES_PER_US
+from kvnode.api.load.usage import OTHER, prefix_of
 from kvnode.api.port import REQUEST_OVERHEAD_BYTES, Method, StreamCall, StreamMethod
 from kvnode.api.services.readers import Reader
 from kvnode.api.services.watch_room import STREAM_BYTES, WatchRoom, watch_bytes
@@ -119,10 +121,11 @@ def _check_nothing(deleted: Container[str]) -> Iterator[None]:
 class _Watch:
     """One watch, as its stream knows it."""
 
-    __slots__ = ("allows_fragments", "had_events", "id", "id_field", "wants_progress")
+    __slots__ = ("allows_fragments", "had_events", "id", "id_field", "prefix", "wants_progress")
 
     def __init__(self, watch_id: int, request: WatchCreateRequest) -> None:
         self.id = watch_id
+        self.prefix = prefix_of(request.key)
         #: Encoded once: every response of the watch begins with it.
         self.id_field = WatchResponse(watch_id=watch_id).SerializeToString()
         self.allows_fragments = request.fragment
@@ -171,6 +174,7 @@ class _WatchStream:
         self._from_disk = from_disk
         self._reader = Reader(gate, call)
         self.peer = call.peer
+        self.flow = gate.flow(call)
         self._member = gate.member
         self._call = call
         self._catch_up = catch_up
@@ -214,14 +218,17 @@ class _WatchStream:
         try:
             watch = self._watches[watcher]
             watch.had_events = True
+            size_bytes = batch.size_bytes
+            cost_us = EVENT_US + size_bytes // READ_BYTES_PER_US
+            self._gate.meter.count_events(self.flow.client, watch.prefix, len(batch), cost_us, size_bytes)
             head = self._gate.encoded_header(revision) + watch.id_field
-            if len(batch) > TIGHT_EVENTS and batch.size_bytes > TIGHT_BYTES and self._member.memory.is_tight:
+            if len(batch) > TIGHT_EVENTS and size_bytes > TIGHT_BYTES and self._member.memory.is_tight:
                 batch = batch.left_on_disk()
             if batch.versions is not None:
                 fragment_bytes = self._fragment_bytes if watch.allows_fragments else 0
                 self._enqueue(_Response(head, b"", batch.versions, fragment_bytes))
                 return True
-            if not watch.allows_fragments or batch.size_bytes <= self._fragment_bytes or len(batch) == 1:
+            if not watch.allows_fragments or size_bytes <= self._fragment_bytes or len(batch) == 1:
                 self._send(head, batch.encoded)
                 return True
             parts = [part.encoded for part in batch.fragments(self._fragment_bytes)]
@@ -239,7 +246,7 @@ class _WatchStream:
         if watch is None:
             return
         del self._watchers[watch.id]
-        self._room.release(self.peer, watch_bytes(watcher.spec))
+        self._release(watcher)
         response = WatchResponse(watch_id=watch.id, canceled=True, compact_revision=compact_revision)
         # Without a revision, as in etcd: the client has not seen everything up to any revision.
         self._gate.fill(response.header, has_revision=False)
@@ -346,6 +353,8 @@ class _WatchStream:
         watch = _Watch(request.watch_id or self._free_id(), request)
         self._watchers[watch.id] = watcher
         self._watches[watcher] = watch
+        self._gate.meter.count(self.flow.client, watch.prefix, OTHER, CALL_US)
+        self._gate.meter.count_watches(self.flow.client, watch.prefix, 1)
         self._respond(WatchResponse(watch_id=watch.id, created=True))
         if not watcher.is_synced:
             self._catch_up.kick()
@@ -378,7 +387,11 @@ class _WatchStream:
 
     def _end_watcher(self, watcher: Watcher) -> None:
         self._member.hub.cancel(watcher)
+        self._release(watcher)
+
+    def _release(self, watcher: Watcher) -> None:
         self._room.release(self.peer, watch_bytes(watcher.spec))
+        self._gate.meter.count_watches(self.flow.client, prefix_of(watcher.spec.key), -1)
 
     def _report_progress(self) -> None:
         """Report the revision that all watches have reached, now or as soon as none of them is behind."""

@@ -206,7 +206,13 @@ class Gateway:
         stats = self._stats.of(method.path, "unary")
         self._stats.client(None).unary += 1
         call = UnaryJsonCall(JsonCall(caller.metadata, caller.peer, caller.timeout_s))
-        await counted(stats, _within(caller.timeout_s, call.made(method.handler, payload)))
+        now_s = asyncio.get_running_loop().time
+        begun_s = now_s()
+        try:
+            await counted(stats, _within(caller.timeout_s, call.made(method.handler, payload)))
+        finally:
+            if (took_s := now_s() - begun_s) > self._stats.slow_s > 0:
+                self._stats.log_slow(method.path, method.client_of, call, payload, len(payload), took_s)
         self._stats.received_bytes += len(payload)
         self._stats.sent_bytes += call.parts.held_bytes
         parts, call.parts = call.parts, Parts(())  # only the cycle collector frees the call

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 from urllib.parse import quote_from_bytes
 
+from kvnode.api.port import Call as PortCall
 from kvnode.api.port import RpcError, StreamHandler, UnaryHandler
 from kvnode.base.pieces import add_piece
 from kvnode.base.turn import CANCEL_S
@@ -20,7 +21,7 @@ from kvnode.rpc.http2.frames import ErrorCode, uint32_at
 from kvnode.rpc.http2.header_blocks import literal
 from kvnode.rpc.http2.requests import RequestHead
 from kvnode.rpc.http2.stream import Stream
-from kvnode.rpc.stats import MethodStats, RpcStats, log_slow
+from kvnode.rpc.stats import LOGGED_BYTES, MethodStats, RpcStats
 from kvnode.server.unexpected import refusal_for, unexpected
 from kvnode.status import StatusCode
 
@@ -88,16 +89,12 @@ class MessageTooLargeError(RpcError):
 class CallHost:
     """State that all calls of one server share."""
 
-    __slots__ = ("_compressed_bytes", "_period_end_s", "deadlines", "now_s", "slow_s", "stats")
+    __slots__ = ("_compressed_bytes", "_period_end_s", "deadlines", "now_s", "stats")
 
-    def __init__(
-        self, stats: RpcStats, deadlines: Deadlines, now_s: Callable[[], float], slow_s: float
-    ) -> None:
+    def __init__(self, stats: RpcStats, deadlines: Deadlines, now_s: Callable[[], float]) -> None:
         self.stats = stats
         self.deadlines = deadlines
         self.now_s = now_s
-        #: Unary calls that take longer are logged.  0 means none.
-        self.slow_s = slow_s
         self._compressed_bytes = 0
         self._period_end_s = 0.0
 
@@ -116,9 +113,17 @@ class CallHost:
 class Route(Generic[HandlerT]):
     """A method, as the transport looks it up by path."""
 
-    __slots__ = ("handler", "host", "path", "stats")
+    __slots__ = ("client_of", "handler", "host", "path", "stats")
 
-    def __init__(self, path: str, kind: str, handler: HandlerT, host: CallHost) -> None:
+    def __init__(
+        self,
+        path: str,
+        kind: str,
+        handler: HandlerT,
+        host: CallHost,
+        client_of: Callable[[PortCall], str] | None = None,
+    ) -> None:
+        self.client_of = client_of
         self.path = path
         self.handler = handler
         self.host = host
@@ -343,7 +348,7 @@ class Call(Stream):
 class UnaryStream(Call):
     """A unary call."""
 
-    __slots__ = ("_begun_s", "_is_served", "_on_cancel", "_request_bytes", "_route")
+    __slots__ = ("_beginning", "_begun_s", "_is_served", "_on_cancel", "_request_bytes", "_route")
 
     def __init__(
         self, connection: Connection, stream_id: int, head: RequestHead, route: Route[UnaryHandler]
@@ -354,6 +359,7 @@ class UnaryStream(Call):
         self._is_served = False
         self._begun_s = 0.0
         self._request_bytes = 0
+        self._beginning = b""
 
     # The request.
 
@@ -411,6 +417,7 @@ class UnaryStream(Call):
         self.head.client(host.stats).unary += 1
         host.stats.received_bytes += len(payload)
         self._request_bytes = len(payload)
+        self._beginning = payload if len(payload) <= LOGGED_BYTES else payload[:LOGGED_BYTES]
         self._begun_s = host.now_s()
         head = self.head
         is_watched = self._deadline_s is not None
@@ -491,8 +498,11 @@ class UnaryStream(Call):
         stats.handled[code] += 1
         took_s = route.host.now_s() - self._begun_s
         stats.duration_s.observe(took_s)
-        if took_s > route.host.slow_s > 0:
-            log_slow(route.path, took_s, route.host.slow_s, self._request_bytes, self.peer)
+        if took_s > route.host.stats.slow_s > 0:
+            route.host.stats.log_slow(
+                route.path, route.client_of, self, self._beginning, self._request_bytes, took_s
+            )
+        self._beginning = b""  # a deadline may keep this call for long
 
 
 class MessageStream(Call):

@@ -93,7 +93,8 @@ class Connection:
         self._leaves_s = host.now_s() + host.limits.max_age_s * random.uniform(0.9, 1.1)
         #: Common name of the client's verified certificate.
         self.common_name: str | None = None
-        self._address: object = None
+        #: The client's address, as gRPC writes it.
+        self.peer = "unix:"
         #: Returns why calls are refused, or an empty string to accept them.  None accepts all.
         self.refusal: Callable[[], str] | None = None
 
@@ -104,7 +105,9 @@ class Connection:
         sender.transport = transport
         transport.set_write_buffer_limits(limits.write_buffer_bytes)
         self.common_name = common_name(transport.get_extra_info("peercert"))
-        self._address = transport.get_extra_info("peername")
+        address = transport.get_extra_info("peername")
+        if isinstance(address, tuple):
+            self.peer = ("ipv6:[{}]:{}" if ":" in address[0] else "ipv4:{}:{}").format(address[0], address[1])
         self.host.opened(self)
         sender.send(
             settings(
@@ -322,15 +325,6 @@ class Connection:
     def transport(self) -> Any:
         """The connection's transport; None once it is closed."""
         return self.sender.transport
-
-    @property
-    def peer(self) -> str:
-        """The client's address, as gRPC writes it."""
-        address = self._address
-        if not isinstance(address, tuple):
-            return "unix:"
-        family = "ipv6:[{}]:{}" if ":" in address[0] else "ipv4:{}:{}"
-        return family.format(address[0], address[1])
 
 
 def _request_bytes(stream: Stream) -> int:

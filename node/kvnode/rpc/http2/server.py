@@ -84,7 +84,7 @@ class Http2Server(ConnectionHost):
         ``listen_on`` has already opened.
         """
         loop = asyncio.get_running_loop()
-        self.stats = RpcStats()
+        self.stats = RpcStats(config.warning_unary_request_duration_s)
         self.memory = memory if memory is not None else HeldMemory(MemoryBudget(config.memory_limit_bytes))
         self.limits = _limits(config, self.memory.budget)
         self.turn = turn if turn is not None else this_scheduler().turn
@@ -96,9 +96,7 @@ class Http2Server(ConnectionHost):
         self.http1_connection = http1_connection
         self.now_s = loop.time
         self._deadlines = Deadlines(self.turn)
-        self._calls = CallHost(
-            self.stats, self._deadlines, loop.time, config.warning_unary_request_duration_s
-        )
+        self._calls = CallHost(self.stats, self._deadlines, loop.time)
         self._unary: dict[bytes, Route[UnaryHandler]] = {}
         self._streams: dict[bytes, Route[StreamHandler]] = {}
         self._series: dict[bytes, Route[SeriesHandler]] = {}
@@ -152,7 +150,7 @@ class Http2Server(ConnectionHost):
             path = method.path.encode("ascii")
             self._services.add(method.path.split("/")[1])
             if isinstance(method, UnaryMethod):
-                self._unary[path] = Route(method.path, "unary", method.handler, self._calls)
+                self._unary[path] = Route(method.path, "unary", method.handler, self._calls, method.client_of)
             elif method.series is not None:
                 self._series[path] = Route(method.path, method.kind, method.series, self._calls)
             else:

@@ -13,6 +13,7 @@ from kvnode.rpc.metrics.audit import audit_metrics
 from kvnode.rpc.metrics.calls import call_metrics
 from kvnode.rpc.metrics.disk import disk_metrics
 from kvnode.rpc.metrics.follow import follow_metrics
+from kvnode.rpc.metrics.load import load_metrics
 from kvnode.rpc.metrics.memory import memory_metrics
 from kvnode.rpc.metrics.network import network_metrics
 from kvnode.rpc.metrics.process import process_metrics
@@ -37,6 +38,7 @@ class Metrics:
             lambda: reader_metrics(member),
             lambda: disk_metrics(member.stats),
             lambda: memory_metrics(member.memory),
+            lambda: load_metrics(services.gate),
             lambda: network_metrics(member, rpc),
             lambda: audit_metrics(services.audit),
             lambda: call_metrics(rpc, is_extensive=is_extensive),

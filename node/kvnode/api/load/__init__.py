@@ -1,0 +1,1 @@
+"""Counts the load of clients, and shares a member among them.  These modules read no clock."""

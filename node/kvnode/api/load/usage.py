@@ -1,0 +1,158 @@
+"""Counts requests by client and by prefix, and changes by prefix.
+
+A table has a fixed number of rows, and starts empty in each period.  Whoever sends much also sends early in
+a period, and so gets a row.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from kvnode.mvcc.events import Change
+
+__all__ = ["OTHER", "PART", "READ", "REST", "ROWS", "WRITE", "Meter", "Table", "Usage", "prefix_of"]
+
+#: Kinds of requests.  ``PART`` is further work for one that is counted elsewhere.
+READ: Final = 0
+WRITE: Final = 1
+OTHER: Final = 2
+PART: Final = 3
+
+#: Rows for whoever comes first.  A quarter as many are kept for top folders, and again for costly requests.
+ROWS: Final = 1000
+COSTLY_US: Final = 1000
+#: The row for all that have none.  No client and no prefix has this name.
+REST: Final = b"rest"
+PREFIX_BYTES: Final = 128
+
+
+def prefix_of(key: bytes) -> bytes:
+    """Return a key's first two folders, or three if the second has a dot: ``/registry/GROUP/PLURAL/``."""
+    first = key.find(b"/", 1, PREFIX_BYTES) + 1
+    if not first:
+        return b"/" if key[:1] == b"/" else b""
+    second = key.find(b"/", first, PREFIX_BYTES) + 1
+    if second and key.find(b".", first, second) >= 0:
+        second = key.find(b"/", second, PREFIX_BYTES) + 1 or second
+    return key[: second or first]
+
+
+class Usage:
+    """One row.  ``load.proto`` describes the fields."""
+
+    def __init__(self) -> None:
+        self.reads = 0
+        self.writes = 0
+        self.other_requests = 0
+        self.refused = 0
+        self.received_bytes = 0
+        self.sent_bytes = 0
+        self.cost_us = 0
+        self.duration_us = 0
+        self.events = 0
+        self.written_bytes = 0
+        self.created_keys = 0
+        self.deleted_keys = 0
+
+    def add(self, kind: int, cost_us: int, received_bytes: int, sent_bytes: int, duration_us: int) -> None:
+        if kind == READ:
+            self.reads += 1
+        elif kind == WRITE:
+            self.writes += 1
+        elif kind == OTHER:
+            self.other_requests += 1
+        self.cost_us += cost_us
+        self.received_bytes += received_bytes
+        self.sent_bytes += sent_bytes
+        self.duration_us += duration_us
+
+
+class Table:
+    """The rows of this period and the last."""
+
+    def __init__(self, now_s: float, has_folders: bool) -> None:
+        self._has_folders = has_folders
+        self._rows: dict[bytes, Usage] = {}
+        self._last_rows: dict[bytes, Usage] = {}
+        #: When the last period began, and this one.
+        self.since_s = now_s
+        self._begun_s = now_s
+        #: The open watches.  The memory budget limits them.
+        self.watches: Counter[bytes] = Counter()
+
+    def row(self, name: bytes, cost_us: int = 0) -> Usage:
+        rows = self._rows
+        usage = rows.get(name)
+        if usage is not None:
+            return usage
+        if len(rows) >= (ROWS * 3 // 2 if cost_us >= COSTLY_US else ROWS):
+            top = name[: name.find(b"/", 1) + 1] if self._has_folders else b""
+            name = top if top and (top in rows or len(rows) < ROWS * 5 // 4) else REST
+        if name not in rows:
+            rows[name] = Usage()
+        return rows[name]
+
+    def add_watches(self, name: bytes, change: int) -> None:
+        self.watches[name] += change
+        if not self.watches[name]:
+            del self.watches[name]
+
+    def begin_period(self, now_s: float) -> None:
+        self._last_rows, self._rows = self._rows, {}
+        self.since_s, self._begun_s = self._begun_s, now_s
+
+    def rows(self) -> list[tuple[bytes, Usage]]:
+        """Return the rows of both periods, so a name may occur twice."""
+        return [*self._last_rows.items(), *self._rows.items()]
+
+
+class Meter:
+    """The tables of one member.  A prefix of None stands for a request without keys."""
+
+    def __init__(self, now_s: float) -> None:
+        self.clients = Table(now_s, False)
+        self.prefixes = Table(now_s, True)
+        self.growth = Table(now_s, True)
+
+    def count(
+        self,
+        client: bytes,
+        prefix: bytes | None,
+        kind: int,
+        cost_us: int,
+        received_bytes: int = 0,
+        sent_bytes: int = 0,
+        duration_s: float = 0.0,
+    ) -> None:
+        duration_us = int(duration_s * 1e6)
+        self.clients.row(client, cost_us).add(kind, cost_us, received_bytes, sent_bytes, duration_us)
+        if prefix is not None:
+            self.prefixes.row(prefix, cost_us).add(kind, cost_us, received_bytes, sent_bytes, duration_us)
+
+    def count_refusal(self, client: bytes, prefix: bytes | None) -> None:
+        self.clients.row(client).refused += 1
+        if prefix is not None:
+            self.prefixes.row(prefix).refused += 1
+
+    def count_events(self, client: bytes, prefix: bytes, events: int, cost_us: int, sent_bytes: int) -> None:
+        _add_events(self.clients.row(client), events, cost_us, sent_bytes)
+        _add_events(self.prefixes.row(prefix), events, cost_us, sent_bytes)
+
+    def count_watches(self, client: bytes, prefix: bytes, change: int) -> None:
+        self.clients.add_watches(client, change)
+        self.prefixes.add_watches(prefix, change)
+
+    def count_changes(self, changes: Sequence[Change]) -> None:
+        for change in changes:
+            usage = self.growth.row(prefix_of(change.key))
+            usage.written_bytes += len(change.record)
+            if change.is_deletion:
+                usage.deleted_keys += 1
+            elif not change.previous:
+                usage.created_keys += 1
+
+
+def _add_events(usage: Usage, events: int, cost_us: int, sent_bytes: int) -> None:
+    usage.events += events
+    usage.cost_us += cost_us
+    usage.sent_bytes += sent_bytes

@@ -1,0 +1,65 @@
+"""Finds the keys in the beginning of a request, for the log.  It never returns a value or a password."""
+
+from collections.abc import Iterator
+from typing import Final
+
+__all__ = ["keys_in"]
+
+MOST_KEYS: Final = 4
+KEY_BYTES: Final = 256
+MOST_DEPTH: Final = 8
+
+#: For each message, the numbers of the fields that lead to keys.  A request has the name of its method.
+_FIELDS: Final = {
+    "Range": {1: "key", 2: "range_end"},
+    "DeleteRange": {1: "key", 2: "range_end"},
+    "Put": {1: "key"},
+    "Txn": {1: "Compare", 2: "RequestOp", 3: "RequestOp"},
+    "Compare": {3: "key", 64: "range_end"},
+    "RequestOp": {1: "Range", 2: "Put", 3: "DeleteRange", 4: "Txn"},
+    "Lock": {1: "key"},
+    "Unlock": {1: "key"},
+    "Campaign": {1: "key"},
+    "Leader": {1: "key"},
+    "Proclaim": {1: "Leader"},
+    "Resign": {1: "Leader"},
+}
+
+
+def keys_in(path: str, beginning: bytes) -> list[str]:
+    """Return the first few keys and ranges of a request, which may be cut off or malformed."""
+    return list(dict.fromkeys(_keys(path.rpartition("/")[2], beginning, 0)))[:MOST_KEYS]
+
+
+def _keys(message: str, data: bytes, depth: int) -> Iterator[str]:
+    fields, bounds = _FIELDS.get(message, {}), {}
+    for number, content in _contents(data):
+        name = fields.get(number)
+        if name in ("key", "range_end"):
+            bounds[name] = repr(content[:KEY_BYTES])[2:-1]
+        elif name is not None and depth < MOST_DEPTH:
+            yield from _keys(name, content, depth + 1)
+    if bounds:
+        yield " .. ".join(bounds.values())
+
+
+def _contents(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the fields that have a length.  All others in these requests are varints."""
+    at = 0
+    while at < len(data):
+        tag, at = _varint(data, at)
+        size, at = _varint(data, at)
+        if tag & 7 == 2:
+            yield tag >> 3, data[at : at + size]
+            at += size
+        elif tag & 7:
+            return
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    number = 0
+    for place, octet in enumerate(data[at : at + 10]):
+        number |= (octet & 0x7F) << 7 * place
+        if octet < 0x80:
+            return number, at + place + 1
+    return 0, len(data)

@@ -1,0 +1,174 @@
+"""The Load service: who loads this member, which prefixes grow, and when the store will be full."""
+
+import asyncio
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from kvnode.api.gate import Access, Gate
+from kvnode.api.load.flow import HOST, USER
+from kvnode.api.load.usage import REST, ROWS, Table
+from kvnode.api.port import Call, Method, UnaryMethod
+from kvnode.auth.caller import Caller
+from kvnode.auth.errors import AuthError
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import Steps
+from kvnode.pb import load_pb2 as pb
+from kvnode.storage.keyspace import prefix_end
+
+__all__ = ["LoadService"]
+
+PERIOD_S: Final = 5.0
+#: The number of periods for the growth and the recent trend, and for the lasting trend.
+GROWTH_PERIODS: Final = 6
+TREND_PERIODS: Final = 120
+DEFAULT_ROWS: Final = 100
+
+#: The rows are sorted by the first field.
+_USAGE: Final = (
+    "cost_us", "reads", "writes", "other_requests", "refused", "received_bytes", "sent_bytes", "duration_us",
+    "events",
+)  # fmt: skip
+_GROWTH: Final = ("written_bytes", "created_keys", "deleted_keys")
+
+
+class LoadService:
+    """kvcluster.Load.  It also begins the meter's periods."""
+
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        self._member = gate.member
+        self._loop = asyncio.get_running_loop()
+        self._periods = 0
+        #: The time and the size of the records at the beginning of each period.
+        self._sizes = deque([self._size()], maxlen=TREND_PERIODS + 1)
+        self._timer = self._loop.call_later(PERIOD_S, self._begin_period)
+        #: One report at a time, because each holds a copy of the tables.
+        self._reporting = asyncio.Lock()
+        gate.member.hub.on_changes = gate.meter.count_changes
+
+    def methods(self) -> Sequence[Method]:
+        top = self._gate.unary(
+            pb.TopRequest, self.top, access=Access.ANY_USER, allowed_on_learner=True, is_cancellable=True
+        )
+        return (UnaryMethod("/kvcluster.Load/Top", top),)
+
+    def close(self) -> None:
+        self._timer.cancel()
+
+    async def top(self, request: pb.TopRequest, call: Call) -> pb.TopResponse:
+        async with self._reporting:
+            report = self._report(self._gate.reader(call), request.limit or DEFAULT_ROWS)
+            return await this_scheduler().run(report, Priority.CLIENT)
+
+    def _report(self, caller: Caller | None, limit: int) -> Steps[pb.TopResponse]:
+        member, meter, now_s = self._member, self._gate.meter, self._loop.time()
+        used_bytes = max(member.state.db_size_bytes, member.applier.store.retained_bytes)
+        quota_bytes = member.stats.file_quota_bytes or member.config.quota_backend_bytes or 0
+        room_bytes = max(quota_bytes - used_bytes, 0) if quota_bytes else None
+        response = pb.TopResponse(
+            usage_ms=_milliseconds(now_s - meter.clients.since_s),
+            growth_ms=_milliseconds(now_s - meter.growth.since_s),
+            used_bytes=used_bytes,
+            quota_bytes=quota_bytes,
+            recent=self._trend(GROWTH_PERIODS, room_bytes),
+            lasting=self._trend(TREND_PERIODS, room_bytes),
+        )
+        may_read = partial(self._may_read, caller)
+        # All rows are taken now, because a new period may begin between the steps.
+        lists: list[tuple[Any, Callable[[bytes], dict[str, Any]], _Sums]] = [
+            (response.clients, _client, _Sums(meter.clients, _USAGE, partial(self._may_see, caller))),
+            (response.prefixes, lambda name: {"prefix": name}, _Sums(meter.prefixes, _USAGE, may_read)),
+            (response.growth, self._grown_prefix, _Sums(meter.growth, _GROWTH, may_read)),
+        ]
+        for rows, naming, sums in lists:
+            for name, counts in (yield from sums.heaviest(limit)):
+                rows.add(**({"is_rest": True} if name == REST else naming(name)), **counts)
+                yield None
+        return response
+
+    def _may_see(self, caller: Caller | None, client: bytes) -> bool:
+        return (
+            caller is None
+            or self._member.applier.auth.is_root(caller)
+            or client == USER + caller.user.encode()
+        )
+
+    def _may_read(self, caller: Caller | None, prefix: bytes) -> bool:
+        try:
+            if caller is not None:
+                self._member.applier.auth.check_read(caller, prefix or b"\0", prefix_end(prefix) or b"\0")
+        except AuthError:
+            return False
+        return True
+
+    def _grown_prefix(self, prefix: bytes) -> dict[str, Any]:
+        keys = self._member.applier.store.index.count(prefix, prefix_end(prefix)) if prefix else 0
+        return {"prefix": prefix, "keys": keys}
+
+    def _trend(self, periods: int, room_bytes: int | None) -> pb.Trend:
+        then_s, then_bytes = self._sizes[max(len(self._sizes) - periods - 1, 0)]
+        now_s, now_bytes = self._size()
+        trend = pb.Trend(
+            grown_bytes=now_bytes - then_bytes, period_ms=_milliseconds(now_s - then_s), full_in_s=-1
+        )
+        if room_bytes is not None and (trend.grown_bytes > 0 or not room_bytes):
+            trend.full_in_s = min(room_bytes * trend.period_ms // max(trend.grown_bytes, 1) // 1000, 2**62)
+        return trend
+
+    def _size(self) -> tuple[float, int]:
+        return self._loop.time(), self._member.applier.store.retained_bytes
+
+    def _begin_period(self) -> None:
+        self._timer = self._loop.call_later(PERIOD_S, self._begin_period)
+        meter, now_s = self._gate.meter, self._loop.time()
+        self._sizes.append(self._size())
+        self._periods += 1
+        self._gate.flows.clear()
+        meter.clients.begin_period(now_s)
+        meter.prefixes.begin_period(now_s)
+        if self._periods % GROWTH_PERIODS == 0:
+            meter.growth.begin_period(now_s)
+
+
+class _Sums:
+    """Adds up the rows of a table for one caller."""
+
+    def __init__(self, table: Table, fields: Sequence[str], is_visible: Callable[[bytes], bool]) -> None:
+        self._rows = table.rows()
+        self._watches = table.watches
+        self._fields = fields
+        self._is_visible = is_visible
+
+    def heaviest(self, limit: int) -> Steps[list[tuple[bytes, Counter[str]]]]:
+        """Return at most ``limit`` rows, and then the rest if there is any."""
+        sums: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
+        for name, usage in self._rows:
+            sums[self._shown(name)].update({field: getattr(usage, field) for field in self._fields})
+            yield None
+        unnamed = self._watches.total()
+        for name, watches in self._watches.most_common(ROWS):
+            sums[self._shown(name)]["watches"] += watches
+            unnamed -= watches
+            yield None
+        rest = sums.pop(REST, Counter()) + Counter(watches=unnamed)
+        ordered = sorted(sums.items(), key=lambda row: (-row[1][self._fields[0]], -row[1]["watches"]))
+        for _, counts in islice(ordered, limit, None):
+            rest.update(counts)
+            yield None
+        return ordered[:limit] + ([(REST, rest)] if rest else [])
+
+    def _shown(self, name: bytes) -> bytes:
+        return name if self._is_visible(name) else REST
+
+
+def _client(name: bytes) -> dict[str, Any]:
+    kind, start = ("user", USER) if name.startswith(USER) else ("host", HOST)
+    return {kind: name[len(start) :].decode()}
+
+
+def _milliseconds(seconds: float) -> int:
+    """Never 0, because clients divide by it."""
+    return max(round(seconds * 1000), 1)

@@ -1,0 +1,122 @@
+"""Takes a client's write to the log, and counts it.
+
+A write that waits is an object rather than closures, for the same reason as a ``Read``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from google.protobuf.message import Message
+
+from kvnode.api.gate import Gate
+from kvnode.api.load.cost import READ_BYTES_PER_US, REQUEST_US, WRITTEN_BYTES_PER_US, keys_cost_us
+from kvnode.api.load.usage import PART, WRITE, prefix_of
+from kvnode.api.port import Call, UnaryCall
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.written import Written, as_message
+from kvnode.auth.caller import Caller
+from kvnode.server.core.outcomes import resolver
+from kvnode.status import KvError
+
+__all__ = ["AwaitedWrite", "UnaryWrite"]
+
+
+class Write:
+    """One checked command.  ``keys`` are those that it names; add the cost of others to ``cost_us``."""
+
+    def __init__(
+        self,
+        gate: Gate,
+        call: Call,
+        kind: CommandKind,
+        payload: bytes,
+        caller: Caller | None,
+        keys: list[bytes],
+    ) -> None:
+        self.flow = gate.flow(call)
+        self.size_bytes = len(payload)
+        self.arrived_s = gate.now_s()
+        self._base_us = REQUEST_US + len(payload) // WRITTEN_BYTES_PER_US
+        self.cost_us = self._base_us + keys_cost_us(gate.hub, keys, len(payload))
+        self._gate = gate
+        self._kind = kind
+        self._payload = payload
+        self._caller = caller
+        self._prefix = prefix_of(keys[0]) if keys else None
+
+    def start(self) -> None:
+        self.propose(self.finish)
+
+    def propose(self, done: Callable[[Any], None]) -> None:
+        payload, self._payload = self._payload, b""  # the proposal has a copy
+        self._gate.member.consensus.propose(self._kind, payload, done, self._caller)
+
+    def finish(self, result: object) -> None:
+        is_failure = not isinstance(result, Written) and isinstance(result, KvError)
+        # The estimate would reveal keys and watchers to a user without permission.
+        self._answer(result, self._base_us if is_failure else self.cost_us)
+
+    def _answer(self, result: Any, cost_us: int) -> None:
+        raise NotImplementedError  # abstract: implemented by each kind of write
+
+
+class UnaryWrite(Write):
+    """A write that is a whole call.  ``reply`` replaces ``send``."""
+
+    def __init__(
+        self,
+        gate: Gate,
+        call: UnaryCall,
+        kind: CommandKind,
+        payload: bytes,
+        keys: list[bytes],
+        reply: Callable[[UnaryWrite, Message], None] | None,
+    ) -> None:
+        super().__init__(gate, call, kind, payload, gate.caller(call), keys)
+        self.call = call
+        self.reply = reply
+
+    def _answer(self, result: Any, cost_us: int) -> None:
+        gate, client, answer = self._gate, self.flow.client, b""
+        if isinstance(result, Written):
+            answer = result.encoded(gate.encoded_header(result.revision))
+            self.call.reply(answer)
+        elif isinstance(result, KvError):
+            gate.fail(self.call, client, self._prefix, result)
+        elif self.reply is None:
+            self.send(result)
+        else:
+            self.reply(self, result)
+        took_s = gate.now_s() - self.arrived_s
+        gate.meter.count(client, self._prefix, WRITE, cost_us, self.size_bytes, len(answer), took_s)
+
+    def send(self, response: Any) -> None:
+        self._gate.fill(response.header)
+        answer = response.SerializeToString()
+        self.call.reply(answer)
+        self.count_answer(len(answer))
+
+    def count_answer(self, size_bytes: int) -> None:
+        self._gate.meter.count(
+            self.flow.client, self._prefix, PART, size_bytes // READ_BYTES_PER_US, 0, size_bytes
+        )
+
+
+class AwaitedWrite(Write):
+    """A write that a coroutine makes for its client.  ``Gate.unary`` counts the call itself."""
+
+    _resolve: Callable[[Any], None]
+
+    async def response(self) -> Message:
+        """Make the write; raises ``KvError``."""
+        result: asyncio.Future[Message | Written] = asyncio.get_running_loop().create_future()
+        self._resolve = resolver(result)
+        self.start()
+        return as_message(await result)
+
+    def _answer(self, result: Any, cost_us: int) -> None:
+        self._gate.meter.count(self.flow.client, self._prefix, PART, cost_us)
+        self._resolve(result)
