@@ -1,6 +1,8 @@
 """A wait in one lane holds up no other, and a new lane is one folder and one entry in the table."""
 
+import asyncio
 from collections.abc import Iterator
+from dataclasses import replace
 from types import ModuleType
 
 import pytest
@@ -129,6 +131,52 @@ async def test_a_lane_that_fails_holds_up_no_other(greeting: ModuleType, trouble
     await turns(world, 15)
     assert world.is_settled()
     assert get(world, greeting.MAPS)
+
+
+def slow_down(world: World, greeting: ModuleType) -> asyncio.Semaphore:
+    """From now on, each observation of the lane hangs until the result is released once."""
+    answers = asyncio.Semaphore(0)
+
+    async def propose(context, kube):
+        proposal = await greeting.propose(context, kube)
+        if kube is world.cache:
+            await answers.acquire()
+        return proposal
+
+    world.reconciler._lanes["greeting"] = replace(greeting.LANE, propose=propose)
+    world.reconciler.tools.lane_wait_s = 0  # the other lanes never wait in the simulation
+    return answers
+
+
+async def test_a_slow_lane_delays_no_repair_and_still_does_its_work(greeting: ModuleType) -> None:
+    world = await settled()
+    answers, before = slow_down(world, greeting), {one.id for one in world.voters()}
+    remove(world, greeting.MAPS)
+    remove(world, SERVICES)
+    annotate(world, names.ANNOTATION_REPLACE_MEMBER, "demo-1")
+    await turns(world, 40, seconds=4)
+    after = {one.id for one in world.voters()}
+    assert (len(after), len(after - before)) == (3, 1)
+    assert get(world, SERVICES)
+    assert (get(world, greeting.MAPS), world.condition("Greeted")["status"]) == (None, "True")
+    answers.release()
+    await turns(world, 2, seconds=0)
+    assert get(world, greeting.MAPS)
+
+
+async def test_a_new_spec_is_ready_only_when_a_slow_lane_has_seen_it(greeting: ModuleType) -> None:
+    world = await settled(1)
+    answers = slow_down(world, greeting)
+    await turns(world, 2)
+    assert world.condition("Ready")["status"] == "True"
+    answers.release()  # too late: this answer is about the old spec
+    await asyncio.sleep(0)
+    world.change_spec({"progressDeadlineSeconds": 700})
+    await turns(world, 2)
+    assert "waiting for the check of greeting" in world.condition("Ready")["message"]
+    answers.release()
+    await turns(world, 3)
+    assert world.condition("Ready")["status"] == "True"
 
 
 @pytest.mark.parametrize(

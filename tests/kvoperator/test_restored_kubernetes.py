@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from kvoperator.clients import kube as kube_module
-from kvoperator.clients.cache import Feed
+from kvoperator.clients.feeds import WatchedFeed
 from kvoperator.clients.kube import CLUSTERS, KubeClient
 from kvoperator.clients.login import Configuration
 from kvoperator.errors import KubeError
@@ -47,7 +47,7 @@ async def test_a_watch_is_resumed_only_if_it_ended_on_time(end: str, monkeypatch
     reported: list[Any] = []
     async with TestServer(app, host="127.0.0.1") as server:
         kube = KubeClient(Configuration(host=str(server.make_url("")).rstrip("/")))
-        feed = Feed(kube, CLUSTERS, None, lambda _, obj: reported.append(obj["metadata"]["name"]))
+        feed = WatchedFeed(kube, CLUSTERS, None, lambda _, obj: reported.append(obj["metadata"]["name"]))
         while "lost" not in reported:
             with contextlib.suppress(KubeError):
                 await feed.follow()

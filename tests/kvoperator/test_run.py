@@ -14,7 +14,7 @@ from kvoperator.clients.kube import CLUSTERS, SNAPSHOTS, Labels, Listing, Manife
 from kvoperator.clients.login import Configuration
 from kvoperator.errors import KubeRefusedError
 from kvoperator.model.names import API_VERSION, GROUP, VERSION
-from kvoperator.runtime import kinds, run
+from kvoperator.runtime import kinds, run, watches
 from kvoperator.runtime.settings import settings_from
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.folders import added_folder
@@ -72,7 +72,7 @@ async def running_operator(kube: Kube, monkeypatch: pytest.MonkeyPatch) -> Async
 
     monkeypatch.setattr(run, "log_in", log_in)
     monkeypatch.setattr(run, "KubeClient", lambda _configuration: kube)
-    monkeypatch.setattr(run, "_RESTART_KOPF_S", 0)
+    monkeypatch.setattr(watches, "_RESTART_S", 0)
     async with test_utils.RawTestServer(kube.answer_kopf) as server, asyncio.TaskGroup() as group:
         operator = group.create_task(run.run(settings_from(ENVIRONMENT)))
         yield

@@ -48,6 +48,8 @@ class Tools:
     metrics: Metrics = field(default_factory=Metrics)
     clock: Callable[[], float] = time.time
     ask_archiver: AskArchiver = ask_archiver
+    lane_wait_s: float | None = None
+    """How long a pass waits for the lanes' proposals; None for no limit."""
     known_roles: dict[tuple[str, str], tuple[AuthStatus, frozenset[str]]] = field(default_factory=dict)
     """Each cluster's roles when they were last listed. Listing needs a login, which costs a bcrypt hash."""
 

@@ -6,15 +6,12 @@ instead.
 """
 
 import asyncio
-import logging
-import random
 import time
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from math import inf
 from typing import Final
 
+from kvoperator.clients.feeds import Feed, HandledFeed, Key, WatchedFeed, key_of
 from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
@@ -37,20 +34,14 @@ from kvoperator.clients.kube import (
     WatchableApi,
     has_labels,
     resource_of,
-    stem_of,
 )
 from kvoperator.errors import (
     KubeConflictError,
     KubeError,
-    KubeNotFoundError,
-    KubeRefusedError,
-    KubeUnavailableError,
 )
 from kvoperator.model.names import OPERATED_LABELS
 
-__all__ = ["Cache", "Feed", "SecondLook"]
-
-logger = logging.getLogger(__name__)
+__all__ = ["Cache", "SecondLook"]
 
 _WATCHED: Final[Mapping[ResourceType, Labels]] = {
     CLUSTERS: {},
@@ -67,219 +58,12 @@ _WATCHED: Final[Mapping[ResourceType, Labels]] = {
 }
 
 _PAUSE_S: Final = 0.2
-_LONGEST_PAUSE_S: Final = 30.0
-"""Pause after a watch that ended normally. It doubles with each error, up to the second value."""
 _MAX_AGE_S: Final = {SECRETS: 300.0, EVENTS: 10.0}
 """Objects of these types are not watched, but read again after this time. Watching Secrets would need the
 right to list all of them. There are many Events, and they are needed only while something is wrong."""
 
 _MAX_ABSENCE_S: Final = 10.0
 """An object that didn't exist is looked for again after this time, if the watch would not report it."""
-
-_REMEMBERED_DELETIONS: Final = 1000
-"""Far more than the operator deletes of one type while a watch lags."""
-
-_IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
-
-Key = tuple[str, str]
-"""Namespace and name."""
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class _Stale:
-    deleted_uid: str
-    """The object that the request should have deleted; empty after other requests."""
-
-
-class _Objects(dict[Key, Manifest]):
-    """Objects by key, with an index that finds those of one StatefulSet."""
-
-    def __init__(self, objects: Mapping[Key, Manifest]) -> None:
-        super().__init__(objects)
-        self._by_stem: dict[Key, dict[Key, None]] = {}
-        for key in objects:
-            self._add(key)
-
-    def _add(self, key: Key) -> None:
-        self._by_stem.setdefault((key[0], stem_of(key[1])), {})[key] = None
-
-    def __setitem__(self, key: Key, obj: Manifest) -> None:
-        super().__setitem__(key, obj)
-        self._add(key)
-
-    def remove(self, key: Key) -> None:
-        if key in self:
-            super().__delitem__(key)
-            siblings = self._by_stem[key[0], stem_of(key[1])]
-            del siblings[key]
-            if not siblings:
-                del self._by_stem[key[0], stem_of(key[1])]
-
-    def keys_of(self, namespace: str, stem: str) -> Iterable[Key]:
-        """The keys in a namespace. With a stem, only those with names like ``stem-0``."""
-        if stem:
-            return self._by_stem.get((namespace, stem), ())
-        return (key for key in self if key[0] == namespace)
-
-
-class Feed:
-    """The objects of one type, in one namespace or in all."""
-
-    def __init__(
-        self,
-        kube: WatchableApi,
-        resource: ResourceType,
-        namespace: str | None,
-        on_change: Callable[[ResourceType, Manifest], None],
-        labels: Labels | None = None,
-    ) -> None:
-        self.is_complete = False
-        """The objects were listed, and no event since then is missing."""
-        self.was_listed = asyncio.Event()
-        self.was_answered = asyncio.Event()
-        """The API server has listed the objects, or refused to."""
-        self.labels = labels or {}
-        self._refusal = ""
-        """Why the API server refused to list the objects."""
-        self._kube = kube
-        self._resource = resource
-        self._namespace = namespace
-        self._on_change = on_change
-        self._objects = _Objects({})
-        self._version = 0
-        """All events up to this version have arrived."""
-        self._stale: dict[Key, _Stale] = {}
-        """Objects that a failed request or a deletion may have changed. The next read asks the API server."""
-        self._deleted: deque[str] = deque(maxlen=_REMEMBERED_DELETIONS)
-        """The uids of objects that are gone. The watch may still report earlier changes of them."""
-
-    async def run(self) -> None:
-        """Keep the copies up to date until cancelled."""
-        pause_s = _PAUSE_S
-        while True:
-            try:
-                await self.follow()
-                pause_s = _PAUSE_S
-            except KubeError as error:
-                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
-                logger.warning("watch failed", extra={"type": self._resource.plural, "error": str(error)})
-            # Many feeds fail at once when the API server restarts. They must not all come back at once.
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
-
-    async def follow(self) -> None:
-        """List the objects if events are missing, then watch them until the watch ends.
-
-        Raises:
-            KubeError: the watch or the list failed.
-        """
-        if not self.is_complete:
-            try:
-                await self._list()
-            except (KubeRefusedError, KubeNotFoundError) as error:
-                self._refusal = str(error)
-                self.was_answered.set()
-                raise
-        try:
-            async for event in self._kube.watch(self._resource, self._namespace, self.labels, self._version):
-                self._handle_event(event)
-        except KubeError as error:
-            # 410: events may be missing. After any other error, Kubernetes may have been restored from a
-            # backup. It would then accept a watch from the last version, and report nothing.
-            self.is_complete = False
-            if error.code != 410:
-                raise
-
-    async def get(self, key: Key) -> Manifest | None:
-        await self._refresh([key])
-        found = self._objects.get(key)
-        if found is not None and "kind" not in found:  # `_trim` has kept only its identity
-            return await self._kube.get(self._resource, *key)
-        return found
-
-    async def list(self, namespace: str, labels: Labels, stem: str) -> list[Manifest]:
-        await self._refresh(
-            [key for key in self._stale if key[0] == namespace and (not stem or stem_of(key[1]) == stem)]
-        )
-        found = (self._objects[key] for key in self._objects.keys_of(namespace, stem))
-        return [obj for obj in found if has_labels(obj, labels)]
-
-    def report_all(self) -> None:
-        for obj in list(self._objects.values()):
-            self._on_change(self._resource, obj)
-
-    def learn(self, obj: Manifest) -> None:
-        """Store an object that the API server returned to a request."""
-        key, version = _key(obj), _version(obj)
-        # If the watch has passed this version, it has reported this state, and perhaps the object's deletion.
-        if version > max(self._version, _version(self._objects.get(key))):
-            if has_labels(obj, self.labels):
-                self._objects[key] = _trim(obj)
-            else:
-                self._objects.remove(key)  # the watch doesn't report it, so a copy would never change
-
-    def mark_stale(self, key: Key, deleted_uid: str = "") -> None:
-        """Ask the API server for this object before it is used again."""
-        self._stale[key] = _Stale(deleted_uid)
-
-    async def _refresh(self, keys: Iterable[Key]) -> None:
-        if not self.was_listed.is_set():
-            if self._refusal:
-                raise KubeRefusedError(self._refusal, code=403)
-            raise KubeUnavailableError(f"{self._resource.plural} were not listed yet", code=0)
-        for key in keys:
-            stale = self._stale.get(key)
-            if stale is None:
-                continue  # another pass may have read the object in the meantime
-            former = {stale.deleted_uid, _uid(self._objects.get(key))}
-            live = await self._kube.get(self._resource, *key)
-            if live is not None:
-                self.learn(live)
-            former -= {"", _uid(live)}
-            self._deleted.extend(former)
-            if _uid(self._objects.get(key)) in former:
-                self._objects.remove(key)
-            if self._stale.get(key) is stale:
-                del self._stale[key]
-
-    async def _list(self) -> None:
-        known, earlier = set(self._deleted), dict(self._objects)
-        items, version = await self._kube.list_all(self._resource, self._namespace, self.labels, _trim)
-        # These objects were gone before the list was made, so neither it nor later events show them.
-        self._deleted = deque((uid for uid in self._deleted if uid not in known), _REMEMBERED_DELETIONS)
-        listed = {_key(obj): obj for obj in items if _uid(obj) not in self._deleted}
-        before = self._objects
-        # Keep what the operator wrote after the list was made. An earlier copy has a higher version than the
-        # list only if Kubernetes was restored from a backup, and is then wrong.
-        listed |= {
-            key: obj for key, obj in before.items() if _version(obj) > version and obj is not earlier.get(key)
-        }
-        self._objects, self._version, self.is_complete = _Objects(listed), version, True
-        self.was_listed.set()
-        self.was_answered.set()
-        for key in before.keys() | listed.keys():
-            self._notify(before.get(key), listed.get(key))
-
-    def _handle_event(self, event: Manifest) -> None:
-        """Update the copies after an event of the watch."""
-        obj = event["object"]
-        self._version = version = _version(obj)
-        if event["type"] == "BOOKMARK":
-            return
-        key, uid = _key(obj), _uid(obj)
-        before = self._objects.get(key)
-        if event["type"] == "DELETED":
-            if version >= _version(before):
-                self._objects.remove(key)
-                self._notify(before, None)
-        elif version > _version(before) and uid not in self._deleted:
-            self._objects[key] = _trim(obj)
-            self._notify(before, self._objects[key])
-
-    def _notify(self, before: Manifest | None, after: Manifest | None) -> None:
-        if before is None or after is None or _content(before) != _content(after):
-            for obj in (before, after):
-                if obj is not None:
-                    self._on_change(self._resource, obj)
 
 
 class Cache:
@@ -291,18 +75,29 @@ class Cache:
         namespaces: Sequence[str] = (),
         *,
         watched: Mapping[ResourceType, Labels] | None = None,
+        handled: Sequence[ResourceType] = (),
         on_change: Callable[[ResourceType, Manifest], None] = lambda resource, obj: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """``watched`` has further types to watch, each with the labels that select its objects.
 
+        The cache doesn't watch the types in ``handled``: the caller lists them and supplies their events.
         ``on_change`` is called with each object that somebody else created, changed or deleted.
         """
         self.feeds = {
-            (resource, namespace): Feed(kube, resource, namespace, on_change, labels)
+            (resource, namespace): WatchedFeed(kube, resource, namespace, on_change, labels)
             for resource, labels in {**_WATCHED, **(watched or {})}.items()
+            if resource not in handled
             for namespace in namespaces or (None,)
         }
+        self.handled = {
+            (resource, namespace): HandledFeed(kube, resource, namespace, on_change)
+            for resource in handled
+            for namespace in namespaces or (None,)
+        }
+        self._all: dict[tuple[ResourceType, str | None], Feed] = {**self.feeds, **self.handled}
+        self.was_interrupted = asyncio.Event()
+        """Set whenever a watch had to begin with a list, as after a restart of the API server."""
         self._kube = kube
         self._clock = clock
         self._answers: dict[tuple[ResourceType, str, str], tuple[float, list[Manifest]]] = {}
@@ -314,34 +109,30 @@ class Cache:
         """Keep all copies up to date until cancelled."""
         async with asyncio.TaskGroup() as group:
             for feed in self.feeds.values():
-                group.create_task(feed.run())
+                group.create_task(feed.run(self.was_interrupted.set))
 
     def report_all(self, resource: ResourceType) -> None:
         """Report each object of this type as changed."""
-        for (kind, _), feed in self.feeds.items():
+        for (kind, _), feed in self._all.items():
             if kind is resource:
                 feed.report_all()
-
-    def is_served(self, namespace: str) -> bool:
-        """Whether the API server lets the operator read the namespace's KVClusters."""
-        return self.feeds[CLUSTERS, namespace].is_complete
 
     async def wait_until_filled(self) -> None:
         """Wait for the copies of all namespaces, except those where the operator may not read everything.
 
         A deleted namespace has no Role for the operator any more. The others must not wait for it.
         """
-        for feed in self.feeds.values():
+        for feed in self._all.values():
             await feed.was_answered.wait()
         # An API server that has just started refuses everything until it has read all Roles.
         while not any(self._is_filled(namespace) for _, namespace in self.feeds):
             await asyncio.sleep(_PAUSE_S)
 
     def _is_filled(self, namespace: str | None) -> bool:
-        return all(feed.was_listed.is_set() for (_, other), feed in self.feeds.items() if other == namespace)
+        return all(feed.was_listed.is_set() for (_, other), feed in self._all.items() if other == namespace)
 
     def _feed(self, resource: ResourceType, namespace: str) -> Feed:
-        return self.feeds.get((resource, None)) or self.feeds[resource, namespace]
+        return self._all.get((resource, None)) or self._all[resource, namespace]
 
     # -- KubeApi ---------------------------------------------------------------
 
@@ -496,30 +287,5 @@ class SecondLook:
         if resource is not CLAIMS:
             return await self._kube.list(resource, namespace, labels=labels, stem=stem)
         found = await self._kube.list(CLAIMS, namespace, stem=stem)
-        self._claims = {_key(claim): claim for claim in found}
+        self._claims = {key_of(claim): claim for claim in found}
         return [claim for claim in found if has_labels(claim, labels or {})]
-
-
-def _key(obj: Manifest) -> Key:
-    return obj["metadata"]["namespace"], obj["metadata"]["name"]
-
-
-def _uid(obj: Manifest | None) -> str:
-    return str(obj["metadata"]["uid"]) if obj is not None else ""
-
-
-def _version(obj: Manifest | None) -> int:
-    """The resourceVersion as a number. Kubernetes allows comparing versions of the same type."""
-    return int(obj["metadata"]["resourceVersion"]) if obj is not None else 0
-
-
-def _trim(obj: Manifest) -> Manifest:
-    """What the cache keeps of an object. ``managedFields`` would take half of its memory."""
-    if obj["kind"] == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
-        # Other programs may have tens of thousands of claims. It is enough to know that they exist.
-        return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
-    return {**obj, "metadata": {key: one for key, one in obj["metadata"].items() if key != "managedFields"}}
-
-
-def _content(obj: Manifest) -> Manifest:
-    return {**obj, "metadata": {**obj["metadata"], "resourceVersion": ""}}

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from kvoperator.clients.warning_events import WarningReader
 from kvoperator.cluster.plan.changes import Attempts, Change
+from kvoperator.cluster.proposals import Proposals
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 
@@ -31,6 +32,9 @@ class Refusal:
 class Memory:
     uid: str
     warnings: WarningReader
+    proposals: Proposals = field(default_factory=Proposals)
+    silent_since_s: dict[str, float] = field(default_factory=dict)
+    """For each lane that fails or is late: since when it has made no proposal."""
     attempts: defaultdict[str, Attempts] = field(default_factory=lambda: defaultdict(Attempts))
     """By the name of the lane."""
     refusals: dict[str, Refusal] = field(default_factory=dict)

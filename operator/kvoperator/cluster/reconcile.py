@@ -46,6 +46,7 @@ from kvoperator.errors import (
 from kvoperator.model.actions import BriefAction
 from kvoperator.model.observed import Observed
 from kvoperator.model.reading import SpecError
+from kvoperator.model.risk import unchecked
 from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.model.status import ClusterStatus
 
@@ -55,6 +56,9 @@ logger = logging.getLogger(__name__)
 
 _BRIEF_S: Final = 5.0
 """While short steps follow one another, the status is written at most this often, and not for each step."""
+_SILENCE_S: Final = 30.0
+"""After this long without a proposal, a lane's conditions no longer claim that all is well."""
+_RETRY_LATE_S: Final = 1.0
 _RETRY_INVALID_S: Final = 60.0
 _RETRY_BUG_S: Final = 10.0
 
@@ -75,7 +79,8 @@ class ClusterReconciler:
             if cluster is None:
                 tools.metrics.forget(namespace, name)
                 tools.known_roles.pop((namespace, name), None)
-                self._memories.pop((namespace, name), None)
+                if memory := self._memories.pop((namespace, name), None):
+                    memory.proposals.cancel()
                 return None
             memory, uid = self._memories.get((namespace, name)), cluster["metadata"]["uid"]
             if memory is None or memory.uid != uid:
@@ -109,9 +114,13 @@ class _Pass:
         spec = context.spec
         if observed.member_problem or not observed.statuses:
             self._tools.cache.forget_secrets(self._namespace)
-        proposals = {name: await self._propose(name, context) for name in self._lanes}
+        answers = await self._memory.proposals.gather(
+            self._lanes, self._propose, context, self._tools.lane_wait_s
+        )
+        answered = {name: one.proposal for name, one in answers.items()}
+        proposals = {name: answered.get(name) or self._while_late(name, context) for name in self._lanes}
         current = plan(context, proposals, self._memory.attempts)
-        status, problem = current.status, self._refusal(context, current, proposals)
+        status, problem = current.status, self._refusal(context, current, answered)
         try:
             if await update_metadata(self._tools, self._cluster, spec, observed, status, self._memory):
                 return RETRY_CONFLICT_S
@@ -128,7 +137,7 @@ class _Pass:
             delays_s.append(await self._carry_out(SERIAL, change_of(current.action, observed), context))
         for name, change in current.changes.items():
             try:
-                delays_s.append(await self._carry_out(name, change, context))
+                delays_s.append(await self._carry_out(name, change, answers[name].context))
             except Exception as error:
                 delays_s.append(await self._survive(name, error))
         return min(delays_s)
@@ -136,7 +145,7 @@ class _Pass:
     # -- planning ----------------------------------------------------------------
 
     async def _observe(self, cluster: Manifest, kube: KubeReader) -> tuple[Observed, Context]:
-        """What there is, and the planners' input, which leaves out what a restored status got wrong."""
+        """Return what was observed, and the planners' input, which omits the errors of a restored status."""
         tools, now_s = self._tools, self._tools.clock()
         spec = parse_cluster_spec(cluster["spec"], cluster["metadata"]["name"])
         observed = await observe(kube, tools.connect, cluster, spec, tools.default_images, now_s)
@@ -147,6 +156,7 @@ class _Pass:
             self._namespace, self._name, certificates.expiries_s if certificates else {}
         )
         observed = replace(observed, operator_namespace=tools.operator_namespace, certificates=certificates)
+        observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await self._memory.warnings.add_to(observed, spec)
         observed = self._memory.with_refused_growth(observed, spec, now_s)
@@ -156,10 +166,22 @@ class _Pass:
         """The lane's plan. If the lane fails, its conditions stay as they are."""
         lane = self._lanes[name]
         try:
-            return await lane.proposal(context, self._tools.cache, self._tools)
+            proposal = await lane.proposal(context, self._tools.cache, self._tools)
         except Exception as error:
-            kept = tuple(one for one in context.observed.status.conditions if one.type in lane.conditions)
-            return Proposal(conditions=kept, requeue_after_s=await self._survive(name, error))
+            return self._unchanged(name, context, await self._survive(name, error))
+        self._memory.silent_since_s.pop(name, None)
+        return proposal
+
+    def _while_late(self, name: str, context: Context) -> Proposal[Any]:
+        waits_for = f"the check of {name}" if self._memory.proposals.may_have_work(name, context) else ""
+        return replace(self._unchanged(name, context, _RETRY_LATE_S), waits_for=waits_for)
+
+    def _unchanged(self, name: str, context: Context, retry_s: float) -> Proposal[Any]:
+        types = self._lanes[name].conditions
+        kept = tuple(one for one in context.observed.status.conditions if one.type in types)
+        if context.now_s - self._memory.silent_since_s.setdefault(name, context.now_s) >= _SILENCE_S:
+            kept = unchecked(kept, f"the lane {name} fails or hangs; see the operator's log")
+        return Proposal(conditions=kept, requeue_after_s=retry_s)
 
     async def _survive(self, lane: str, error: Exception) -> float:
         """Report an error of one lane, so that the others can go on. Return the seconds until a retry."""
@@ -182,6 +204,8 @@ class _Pass:
         refusals = self._memory.refusals
         for lane, refusal in list(refusals.items()):
             if lane != SERIAL:
+                if lane not in proposals:
+                    continue
                 subjects = (change.subject for change in proposals[lane].changes)
                 is_wanted = current.admits_lanes and refusal.change.subject in subjects
             else:

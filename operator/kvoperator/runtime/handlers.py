@@ -1,20 +1,20 @@
-"""The kopf event handlers: they wake the loops of the objects of every kind.
+"""The kopf handlers. Each event of a KVCluster, KVSnapshot or KVUser reaches the operator through them.
 
-The cache wakes them too: it reports each object when the operator begins to lead, changes except for the
-operator's own, and deletions that kopf misses while its watch is interrupted.
+A handler stores the object in the cache, which starts the passes unless the change was the operator's own.
 
 The handlers make no decisions. kopf's daemons and deletion handlers aren't used, because they put a finalizer
 on every KVCluster. Without an operator, nobody could then delete one.
 """
 
+from contextlib import AsyncExitStack
 from typing import Any
 
 import kopf
 
+from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import ResourceType
 from kvoperator.clients.login import Configuration, authorized_session
 from kvoperator.model.names import GROUP
-from kvoperator.runtime.loops import Runtime
 
 __all__ = ["configure", "make_registry"]
 
@@ -33,11 +33,15 @@ def configure(settings: kopf.OperatorSettings) -> None:
     # Renew watches regularly: a silent one may be dead.
     settings.watching.server_timeout = 300
     settings.networking.request_timeout = 30
+    # The default pauses grow to many seconds, in which changes would go unnoticed.
+    settings.networking.error_backoffs = (1, 2, 2)
     settings.execution.default_backoff = 10
 
 
-def make_registry(runtime: Runtime, configuration: Configuration) -> kopf.OperatorRegistry:
-    """Return all event handlers, which call ``runtime``."""
+def make_registry(
+    cache: Cache, configuration: Configuration, sessions: AsyncExitStack
+) -> kopf.OperatorRegistry:
+    """Return the handlers, which feed ``cache``. ``sessions`` closes what a cancelled kopf leaves open."""
     registry = kopf.OperatorRegistry()
 
     @kopf.on.startup(registry=registry)
@@ -46,19 +50,18 @@ def make_registry(runtime: Runtime, configuration: Configuration) -> kopf.Operat
 
     @kopf.on.login(registry=registry)
     async def login(**_: Any) -> kopf.AiohttpSession:
-        return kopf.AiohttpSession(
-            server=configuration.host, aiohttp_session=authorized_session(configuration)
-        )
+        session = await sessions.enter_async_context(authorized_session(configuration))
+        return kopf.AiohttpSession(server=configuration.host, aiohttp_session=session)
 
-    for resource in runtime.resources:
-        _wake_on_events(registry, runtime, resource)
+    for resource in {resource for resource, _ in cache.handled}:
+        _handle_events(registry, cache, resource)
     return registry
 
 
-def _wake_on_events(registry: kopf.OperatorRegistry, runtime: Runtime, resource: ResourceType) -> None:
+def _handle_events(registry: kopf.OperatorRegistry, cache: Cache, resource: ResourceType) -> None:
     group, _, version = resource.api_version.rpartition("/")
 
     @kopf.on.event(group, version, resource.plural, id=resource.plural, registry=registry)
-    async def changed(event: kopf.RawEvent, namespace: str | None, name: str | None, **_: Any) -> None:
-        if namespace and name and event["type"] != "MODIFIED":
-            runtime.nudge(resource, (namespace, name))
+    async def changed(event: kopf.RawEvent, namespace: str | None, **_: Any) -> None:
+        feed = cache.handled.get((resource, None)) or cache.handled[resource, namespace]
+        feed.handle(dict(event["object"]), is_deleted=event["type"] == "DELETED")

@@ -82,7 +82,6 @@ class Runtime:
     def __init__(
         self, kinds: Sequence[Kind], tools: Tools, *, concurrency: int, on_lost: Callable[[str], None]
     ) -> None:
-        self.resources = [kind.resource for kind in kinds]
         self._kinds = kinds
         self._metrics = tools.metrics
         self._on_lost = on_lost

@@ -6,10 +6,7 @@ import logging
 import os
 import signal
 from collections.abc import Coroutine
-from dataclasses import replace
 from typing import Any
-
-import kopf
 
 from kvoperator.base.kind import Tools
 from kvoperator.base.metrics import Metrics
@@ -17,12 +14,13 @@ from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import MemberConnector
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import KubeClient, Manifest, ResourceType
-from kvoperator.clients.login import Configuration, log_in
-from kvoperator.runtime import handlers, http
+from kvoperator.clients.login import log_in
+from kvoperator.runtime import http
 from kvoperator.runtime.kinds import all_kinds
 from kvoperator.runtime.leader import Leadership
 from kvoperator.runtime.loops import Runtime
 from kvoperator.runtime.settings import Settings
+from kvoperator.runtime.watches import Watches
 
 __all__ = ["run"]
 
@@ -30,8 +28,8 @@ logger = logging.getLogger(__name__)
 
 EXIT_LOST = 1
 
-_RESTART_KOPF_S = 10.0
-"""Pause after kopf has failed. Meanwhile, the cache reports all changes."""
+_LANE_WAIT_S = 1.0
+"""Enough for a lane's requests if all is well, including a login."""
 
 
 def _exit_now(reason: str) -> None:
@@ -56,10 +54,14 @@ async def run(settings: Settings) -> int:
             runtime.object_changed(resource, obj)
 
     kinds = all_kinds()
-    watched = {
-        type_: labels for kind in kinds for type_, labels in {**kind.watched, kind.resource: {}}.items()
-    }
-    cache = Cache(kube, settings.namespaces, watched=watched, on_change=object_changed)
+    cache = Cache(
+        kube,
+        settings.namespaces,
+        watched={type_: labels for kind in kinds for type_, labels in kind.watched.items()},
+        handled=[kind.resource for kind in kinds],
+        on_change=object_changed,
+    )
+    watches = Watches(cache, configuration, settings.identity, on_start=lambda: _stop_on_signals(stop))
     connect = MemberConnector(cache)
     metrics = Metrics()
     leadership = Leadership(
@@ -76,7 +78,9 @@ async def run(settings: Settings) -> int:
         guard=leadership,
         default_images=settings.default_images,
         operator_namespace=settings.lease_namespace,
+        lease_name=settings.lease_name,
         metrics=metrics,
+        lane_wait_s=_LANE_WAIT_S,
     )
     runtime = Runtime(kinds, tools, concurrency=settings.concurrency, on_lost=_exit_now)
     is_serving = False
@@ -94,6 +98,7 @@ async def run(settings: Settings) -> int:
         stack.push_async_callback(site.cleanup)
         # If the cache ended, the operator would continue with copies that get older and older.
         _keep_running(stack, cache.run(), "the cache ended")
+        _keep_running(stack, watches.run(), "the watches ended")
         if not await _until_stopped(cache.wait_until_filled(), stop):
             return 0
         is_serving = True
@@ -108,11 +113,7 @@ async def run(settings: Settings) -> int:
         _keep_running(stack, leadership.renew_until_lost(), "the lease was lost")
         for kind in kinds:
             cache.report_all(kind.resource)
-        while not stop.is_set():
-            # kopf ends if it may not watch a namespace, for example because the namespace was deleted.
-            served = tuple(filter(cache.is_served, settings.namespaces)) or settings.namespaces
-            await _run_kopf(replace(settings, namespaces=served), runtime, configuration, stop)
-            await _until_stopped(asyncio.sleep(_RESTART_KOPF_S), stop)
+        await stop.wait()
     return 0
 
 
@@ -130,34 +131,8 @@ def _keep_running(stack: contextlib.AsyncExitStack, work: Coroutine[Any, Any, No
             _exit_now(f"{reason}: {task.exception()!r}" if task.exception() else reason)
 
     task.add_done_callback(end)
+    stack.push_async_callback(asyncio.wait, [task])
     stack.callback(task.cancel)
-
-
-async def _run_kopf(
-    settings: Settings, runtime: Runtime, configuration: Configuration, stop: asyncio.Event
-) -> None:
-    """Run kopf until ``stop`` is set or kopf fails, as it does after most errors on a watch."""
-    # `kopf.operator` would end by cancelling all tasks that started after it, including the operator's own.
-    tasks = await kopf.spawn_tasks(
-        registry=handlers.make_registry(runtime, configuration),
-        settings=kopf.OperatorSettings(),
-        standalone=True,
-        clusterwide=not settings.namespaces,
-        namespaces=settings.namespaces,
-        # kopf's default identity contains the user's name, but in a pod the user ID may have none.
-        identity=settings.identity,  # type: ignore[arg-type]  # a NewType of str that kopf keeps to itself
-    )
-    _stop_on_signals(stop)  # kopf has replaced the signal handlers
-    try:
-        await _until_stopped(asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED), stop)
-    finally:
-        # When one of its watches fails, kopf leaves the others running.
-        tasks = [*tasks, *(one for one in asyncio.all_tasks() if one.get_name().startswith("watcher for "))]
-        for task in tasks:
-            task.cancel()
-        for result in await asyncio.gather(*tasks, return_exceptions=True):
-            if isinstance(result, Exception):
-                logger.warning("kopf failed; will start it again", extra={"error": repr(result)})
 
 
 async def _until_stopped(work: Coroutine[Any, Any, object], stop: asyncio.Event) -> bool:

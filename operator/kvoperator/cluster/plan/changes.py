@@ -72,6 +72,8 @@ class Proposal(Generic[_A_co]):
     """The lane's own objects in the status. None removes one; one that isn't named stays as it is."""
     requeue_after_s: float = inf
     """When to look again, if the lane waits for something that no watch reports."""
+    waits_for: str = ""
+    """What the cluster lacks to be Ready, although the lane has no change to make now."""
 
 
 @dataclass(slots=True)

@@ -187,6 +187,8 @@ def plan(
                 change.is_routine or (is_futile and change.is_optional)
             ):
                 shown = wait(change.message or change.description)
+        if shown.reason is Reason.RECONCILED and proposal.waits_for:
+            shown = wait(f"waiting for {proposal.waits_for}")
     operation = before.operation if decision.operation is KEEP else decision.operation
     conditions = [one for proposal in proposals.values() for one in proposal.conditions]
     sections = {name: one for proposal in proposals.values() for name, one in proposal.sections.items()}

@@ -1,0 +1,298 @@
+"""The copies of one type of objects, and the two ways in which they learn of changes."""
+
+import asyncio
+import logging
+import random
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kvoperator.clients.kube import (
+    CLAIMS,
+    Labels,
+    Manifest,
+    ResourceType,
+    WatchableApi,
+    has_labels,
+    stem_of,
+)
+from kvoperator.errors import (
+    KubeError,
+    KubeNotFoundError,
+    KubeRefusedError,
+    KubeUnavailableError,
+)
+from kvoperator.model.names import OPERATED_LABELS
+
+__all__ = ["Feed", "HandledFeed", "Key", "WatchedFeed", "key_of"]
+
+logger = logging.getLogger(__name__)
+
+_PAUSE_S: Final = 0.2
+_LONGEST_PAUSE_S: Final = 30.0
+"""Pause after a watch that ended normally. It doubles with each error, up to the second value."""
+
+_REMEMBERED_DELETIONS: Final = 1000
+"""Far more than the operator deletes of one type while a watch lags."""
+
+_IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
+
+Key = tuple[str, str]
+"""Namespace and name."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Stale:
+    deleted_uid: str
+    """The object that the request should have deleted; empty after other requests."""
+
+
+class _Objects(dict[Key, Manifest]):
+    """Objects by key, with an index that finds those of one StatefulSet."""
+
+    def __init__(self, objects: Mapping[Key, Manifest]) -> None:
+        super().__init__(objects)
+        self._by_stem: dict[Key, dict[Key, None]] = {}
+        for key in objects:
+            self._add(key)
+
+    def _add(self, key: Key) -> None:
+        self._by_stem.setdefault((key[0], stem_of(key[1])), {})[key] = None
+
+    def __setitem__(self, key: Key, obj: Manifest) -> None:
+        super().__setitem__(key, obj)
+        self._add(key)
+
+    def remove(self, key: Key) -> None:
+        if key in self:
+            super().__delitem__(key)
+            siblings = self._by_stem[key[0], stem_of(key[1])]
+            del siblings[key]
+            if not siblings:
+                del self._by_stem[key[0], stem_of(key[1])]
+
+    def keys_of(self, namespace: str, stem: str) -> Iterable[Key]:
+        """The keys in a namespace. With a stem, only those with names like ``stem-0``."""
+        if stem:
+            return self._by_stem.get((namespace, stem), ())
+        return (key for key in self if key[0] == namespace)
+
+
+class Feed:
+    """The objects of one type, in one namespace or in all."""
+
+    def __init__(
+        self,
+        kube: WatchableApi,
+        resource: ResourceType,
+        namespace: str | None,
+        on_change: Callable[[ResourceType, Manifest], None],
+        labels: Labels | None = None,
+    ) -> None:
+        self.is_complete = False
+        """The objects were listed, and no event since then is missing."""
+        self.was_listed = asyncio.Event()
+        self.was_answered = asyncio.Event()
+        """The API server has listed the objects, or refused to."""
+        self.labels = labels or {}
+        self._refusal = ""
+        """Why the API server refused to list the objects."""
+        self._kube = kube
+        self._resource = resource
+        self._namespace = namespace
+        self._on_change = on_change
+        self._objects = _Objects({})
+        self._version = 0
+        """All events up to this version have arrived."""
+        self._stale: dict[Key, _Stale] = {}
+        """Objects that a failed request or a deletion may have changed. The next read asks the API server."""
+        self._deleted: deque[str] = deque(maxlen=_REMEMBERED_DELETIONS)
+        """The uids of objects that are gone. The watch may still report earlier changes of them."""
+
+    async def get(self, key: Key) -> Manifest | None:
+        await self._refresh([key])
+        found = self._objects.get(key)
+        if found is not None and "kind" not in found:  # `_trim` has kept only its identity
+            return await self._kube.get(self._resource, *key)
+        return found
+
+    async def list(self, namespace: str, labels: Labels, stem: str) -> list[Manifest]:
+        await self._refresh(
+            [key for key in self._stale if key[0] == namespace and (not stem or stem_of(key[1]) == stem)]
+        )
+        found = (self._objects[key] for key in self._objects.keys_of(namespace, stem))
+        return [obj for obj in found if has_labels(obj, labels)]
+
+    def report_all(self) -> None:
+        for obj in list(self._objects.values()):
+            self._on_change(self._resource, obj)
+
+    def learn(self, obj: Manifest) -> None:
+        """Store an object that the API server returned to a request."""
+        key, version = key_of(obj), _version(obj)
+        # If the watch has passed this version, it has reported this state, and perhaps the object's deletion.
+        if version > max(self._version, _version(self._objects.get(key))) and _uid(obj) not in self._deleted:
+            if has_labels(obj, self.labels):
+                self._objects[key] = _trim(obj)
+            else:
+                self._objects.remove(key)  # the watch doesn't report it, so a copy would never change
+
+    def mark_stale(self, key: Key, deleted_uid: str = "") -> None:
+        """Ask the API server for this object before it is used again."""
+        self._stale[key] = _Stale(deleted_uid)
+
+    async def _refresh(self, keys: Iterable[Key]) -> None:
+        if not self.was_listed.is_set():
+            if self._refusal:
+                raise KubeRefusedError(self._refusal, code=403)
+            raise KubeUnavailableError(f"{self._resource.plural} were not listed yet", code=0)
+        for key in keys:
+            stale = self._stale.get(key)
+            if stale is None:
+                continue  # another pass may have read the object in the meantime
+            former = {stale.deleted_uid, _uid(self._objects.get(key))}
+            live = await self._kube.get(self._resource, *key)
+            if live is not None:
+                self.learn(live)
+            former -= {"", _uid(live)}
+            self._deleted.extend(former)
+            if _uid(self._objects.get(key)) in former:
+                self._objects.remove(key)
+            if self._stale.get(key) is stale:
+                del self._stale[key]
+
+    async def relist(self) -> None:
+        """Replace the copies, and report the differences. Raises KubeError."""
+        known, earlier = set(self._deleted), dict(self._objects)
+        try:
+            items, version = await self._kube.list_all(self._resource, self._namespace, self.labels, _trim)
+        except (KubeRefusedError, KubeNotFoundError) as error:
+            self._refusal, self.is_complete = str(error), False
+            self.was_answered.set()
+            raise
+        # These objects were gone before the list was made, so neither it nor later events show them.
+        self._deleted = deque((uid for uid in self._deleted if uid not in known), _REMEMBERED_DELETIONS)
+        listed = {key_of(obj): obj for obj in items if _uid(obj) not in self._deleted}
+        before = self._objects
+        # Keep what the operator wrote after the list was made. An earlier copy has a higher version than the
+        # list only if Kubernetes was restored from a backup, and is then wrong.
+        listed |= {
+            key: obj for key, obj in before.items() if _version(obj) > version and obj is not earlier.get(key)
+        }
+        self._objects, self._version, self.is_complete = _Objects(listed), version, True
+        self.was_listed.set()
+        self.was_answered.set()
+        for key in before.keys() | listed.keys():
+            self._notify(before.get(key), listed.get(key))
+
+    def _update(self, obj: Manifest, *, is_deleted: bool) -> None:
+        key, uid, version = key_of(obj), _uid(obj), _version(obj)
+        before = self._objects.get(key)
+        if is_deleted:
+            if version >= _version(before):
+                self._objects.remove(key)
+                self._notify(before, None)
+        elif version > _version(before) and uid not in self._deleted:
+            self._objects[key] = _trim(obj)
+            self._notify(before, self._objects[key])
+
+    def _notify(self, before: Manifest | None, after: Manifest | None) -> None:
+        if before is None or after is None or _content(before) != _content(after):
+            for obj in (before, after):
+                if obj is not None:
+                    self._on_change(self._resource, obj)
+
+
+class WatchedFeed(Feed):
+    """A feed with its own watch."""
+
+    async def run(self, on_list: Callable[[], None]) -> None:
+        """Keep the copies up to date until cancelled."""
+        pause_s = _PAUSE_S
+        while True:
+            try:
+                await self.follow(on_list)
+                pause_s = _PAUSE_S
+            except KubeError as error:
+                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+                logger.warning("watch failed", extra={"type": self._resource.plural, "error": str(error)})
+            # Many feeds fail at once when the API server restarts. They must not all come back at once.
+            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
+
+    async def follow(self, on_list: Callable[[], None] = lambda: None) -> None:
+        """List the objects if events are missing, then watch them until the watch ends.
+
+        Raises:
+            KubeError: the watch or the list failed.
+        """
+        if not self.is_complete:
+            await self.relist()
+            on_list()
+        try:
+            async for event in self._kube.watch(self._resource, self._namespace, self.labels, self._version):
+                self._version = _version(event["object"])
+                if event["type"] != "BOOKMARK":
+                    self._update(event["object"], is_deleted=event["type"] == "DELETED")
+        except KubeError as error:
+            # 410: events may be missing. After any other error, Kubernetes may have been restored from a
+            # backup. It would then accept a watch from the last version, and report nothing.
+            self.is_complete = False
+            if error.code != 410:
+                raise
+
+
+class HandledFeed(Feed):
+    """A feed whose events come from a handler of kopf, in order for each uid only."""
+
+    _handled = 0
+    """The highest version that the handler has seen."""
+    _awaited = 0
+    """The highest version of an object in the last list."""
+    _was_rewound = False
+
+    @property
+    def has_missed_events(self) -> bool:
+        """Whether the watch lacks what the last list had, or waits at a version from before a restore."""
+        return self._was_rewound or self._handled < self._awaited
+
+    def begin_watch(self) -> None:
+        self._handled, self._was_rewound = 0, False
+
+    def handle(self, obj: Manifest, *, is_deleted: bool) -> None:
+        self._handled = max(self._handled, _version(obj))
+        if _version(obj) > self._version:
+            if is_deleted:
+                self._deleted.append(_uid(obj))
+            self._update(obj, is_deleted=is_deleted)
+
+    async def relist(self) -> None:
+        known = max(self._handled, self._version)
+        await super().relist()
+        self._was_rewound |= self._version < known
+        self._awaited = max(map(_version, self._objects.values()), default=0)
+
+
+def key_of(obj: Manifest) -> Key:
+    return obj["metadata"]["namespace"], obj["metadata"]["name"]
+
+
+def _uid(obj: Manifest | None) -> str:
+    return str(obj["metadata"]["uid"]) if obj is not None else ""
+
+
+def _version(obj: Manifest | None) -> int:
+    """The resourceVersion as a number. Kubernetes allows comparing versions of the same type."""
+    return int(obj["metadata"]["resourceVersion"]) if obj is not None else 0
+
+
+def _trim(obj: Manifest) -> Manifest:
+    """What the cache keeps of an object. ``managedFields`` would take half of its memory."""
+    if obj["kind"] == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
+        # Other programs may have tens of thousands of claims. It is enough to know that they exist.
+        return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
+    return {**obj, "metadata": {key: one for key, one in obj["metadata"].items() if key != "managedFields"}}
+
+
+def _content(obj: Manifest) -> Manifest:
+    return {**obj, "metadata": {**obj["metadata"], "resourceVersion": ""}}

@@ -1,0 +1,82 @@
+"""Lets the lanes of one cluster observe side by side.
+
+A pass waits only briefly. A lane that needs longer goes on in the background, and a later pass takes its
+proposal. So it neither holds up the other lanes nor starves.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Final, NamedTuple
+
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.model.conditions import ConditionType
+
+__all__ = ["Answer", "Proposals"]
+
+_MAX_AGE_S: Final = 60.0
+"""Far longer than the deadlines of a lane's requests."""
+
+_Propose = Callable[[str, Context], Coroutine[Any, Any, Proposal[Any]]]
+
+
+class Answer(NamedTuple):
+    proposal: Proposal[Any]
+    context: Context
+    """What the proposal was made from."""
+
+
+class Proposals:
+    def __init__(self) -> None:
+        self._running: dict[str, tuple[asyncio.Task[Proposal[Any]], Context]] = {}
+        self._idle: dict[str, object] = {}
+        """For lanes whose last proposal had no work: the `_basis` of that proposal."""
+
+    async def gather(
+        self, lanes: Iterable[str], propose: _Propose, context: Context, wait_s: float | None
+    ) -> dict[str, Answer]:
+        """Start the lanes that don't run yet. Return the answers of those that have finished."""
+        started = []
+        for lane in lanes:
+            if lane in self._running:
+                task, earlier = self._running[lane]
+                if _basis(earlier) == _basis(context) and context.now_s - earlier.now_s < _MAX_AGE_S:
+                    continue
+                task.cancel()
+            started.append(asyncio.create_task(propose(lane, context)))
+            self._running[lane] = started[-1], context
+        try:
+            if started:
+                await asyncio.wait(started, timeout=wait_s)
+            return {lane: self._take(lane) for lane, (task, _) in list(self._running.items()) if task.done()}
+        except BaseException:
+            self.cancel()
+            raise
+
+    def may_have_work(self, lane: str, context: Context) -> bool:
+        """Whether the cluster must not become Ready before this lane has answered."""
+        observed = context.observed
+        is_ready = any(
+            (one.type, one.status, one.observed_generation)
+            == (ConditionType.READY, "True", observed.generation)
+            for one in observed.status.conditions
+        )
+        return not is_ready and self._idle.get(lane) != _basis(context)
+
+    def cancel(self) -> None:
+        for task, _ in self._running.values():
+            task.cancel()
+        self._running.clear()
+
+    def _take(self, lane: str) -> Answer:
+        task, context = self._running.pop(lane)
+        proposal = task.result()
+        has_work = proposal.waits_for or not all(one.is_routine for one in proposal.changes)
+        self._idle[lane] = None if has_work else _basis(context)
+        return Answer(proposal, context)
+
+
+def _basis(context: Context) -> object:
+    """A proposal is void once the spec has changed, or a quorum has appeared, gone or got other data."""
+    observed = context.observed
+    return observed.generation, observed.status.cluster_id, context.view.membership is None

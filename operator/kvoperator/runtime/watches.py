@@ -1,0 +1,97 @@
+"""Keeps kopf's watches running, and makes up for what they can miss.
+
+kopf ends after most errors on a watch. It doesn't report objects that were deleted while a watch was
+interrupted, and after Kubernetes was restored from a backup it waits for a version that no longer exists. So
+the objects are also listed now and then, and kopf is started again if it has fallen silent.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from typing import Final
+
+import kopf
+
+from kvoperator.clients.cache import Cache
+from kvoperator.clients.login import Configuration
+from kvoperator.errors import KubeError
+from kvoperator.runtime.handlers import make_registry
+
+__all__ = ["Watches"]
+
+logger = logging.getLogger(__name__)
+
+_RESTART_S: Final = 2.0
+_DELIVERY_S: Final = 5.0
+"""kopf gets this long to report what a list has shown."""
+_RELIST_S: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Watches:
+    cache: Cache
+    configuration: Configuration
+    identity: str
+    on_start: Callable[[], None]
+    """Called after each start of kopf, which replaces the signal handlers."""
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            if served := await self._relist():
+                async with AsyncExitStack() as sessions:
+                    await self._run_kopf(served, sessions)
+            await asyncio.sleep(_RESTART_S)
+
+    async def _relist(self) -> set[str | None]:
+        """Return the namespaces that the operator may read. Any other would end kopf."""
+        self.cache.was_interrupted.clear()
+        feeds = self.cache.handled
+        for (resource, _), feed in feeds.items():
+            try:
+                await feed.relist()
+            except KubeError as error:
+                logger.warning("list failed", extra={"type": resource.plural, "error": str(error)})
+        refused = {namespace for (_, namespace), feed in feeds.items() if not feed.is_complete}
+        return {namespace for _, namespace in feeds} - refused
+
+    async def _run_kopf(self, served: set[str | None], sessions: AsyncExitStack) -> None:
+        for feed in self.cache.handled.values():
+            feed.begin_watch()
+        # `kopf.operator` would end by cancelling all tasks that started after it, including the operator's.
+        roots = await kopf.spawn_tasks(
+            registry=make_registry(self.cache, self.configuration, sessions),
+            settings=kopf.OperatorSettings(),
+            standalone=True,
+            clusterwide=None in served,
+            namespaces=[one for one in served if one],
+            # kopf's default identity contains the user's name, but in a pod the user ID may have none.
+            identity=self.identity,  # type: ignore[arg-type]  # a NewType of str that kopf keeps to itself
+        )
+        self.on_start()
+        tasks = [*roots, asyncio.create_task(self._check(served))]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            # When one of its watches fails, kopf leaves the others running.
+            tasks += (one for one in asyncio.all_tasks() if one.get_name().startswith("watcher for "))
+            for task in tasks:
+                task.cancel()
+            for result in await asyncio.gather(*tasks, return_exceptions=True):
+                if isinstance(result, Exception):
+                    logger.warning("kopf failed; will start it again", extra={"error": repr(result)})
+
+    async def _check(self, served: set[str | None]) -> None:
+        """Return when kopf must start again."""
+        feeds = [feed for (_, namespace), feed in self.cache.handled.items() if namespace in served]
+        await asyncio.sleep(_DELIVERY_S)
+        while await self._relist() == served:
+            await asyncio.sleep(_DELIVERY_S)
+            if any(feed.has_missed_events for feed in feeds):
+                logger.warning("kopf has missed changes; will start it again")
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_RELIST_S):
+                    await self.cache.was_interrupted.wait()
