@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final, NoReturn, TypeVar
 
@@ -34,6 +35,7 @@ from kvclient.forking import FORKS, check_real_threads
 from kvclient.forking.gate import DropStream, Gate
 from kvclient.grpc_errors import connect_reason, error_from_rpc, is_dial_timeout, may_be_starting, tls_advice
 from kvclient.methods import AUTHENTICATE, STATUS, Method
+from kvclient.relocation import LOOK_S, StreamMover, is_fenced
 from kvclient.tls import TlsConfig, channel_security
 from kvclient.tokens import Credentials, Tokens, token_metadata
 
@@ -99,7 +101,7 @@ class Connection:
         self._channel: aio.Channel | None = None
         self._choosing = asyncio.Lock()
         self._users = 0
-        self._is_closed = False
+        self.is_closed = False
 
     @asynccontextmanager
     async def use(
@@ -134,7 +136,7 @@ class Connection:
                 yield channel
             except (Exception, asyncio.CancelledError):
                 # On a closed channel, grpc raises CancelledError or an error of its own.
-                if self._is_closed and not is_cancelled():
+                if self.is_closed and not is_cancelled():
                     raise ClientClosedError from None
                 raise
             finally:
@@ -146,7 +148,7 @@ class Connection:
                 gate.leave()
 
     async def close(self) -> None:
-        self._is_closed = True
+        self.is_closed = True
         await self.disconnect()
 
     async def disconnect(self) -> None:
@@ -168,7 +170,7 @@ class Connection:
             check_real_threads()
             channel = await self._new_channel()
             FORKS.has_connected = True
-            if self._is_closed:
+            if self.is_closed:
                 await channel.close()
                 raise ClientClosedError
             self._channel = channel
@@ -288,10 +290,11 @@ class Connections:
         self._options = options
         self._current = 0
         self._secret: FollowedSecret | None = None
+        self._look_at_s = -inf
         self.reset()
 
     def follow(self, secret: FollowedSecret) -> None:
-        """Read the mounted Secret again before each login, and whenever no endpoint can be connected."""
+        """Read the Secret again before each login, if no endpoint connects, and every second of use."""
         self._secret = secret
         self.reset()
 
@@ -377,6 +380,14 @@ class Connections:
                 else:
                     response = await self._plain_round(order, method, request, deadline_s, failures, is_read)
             except KvClientError as error:
+                if (
+                    endpoint is None
+                    and self._may_move
+                    and is_fenced(error)
+                    and loop.time() + LOOK_S < deadline_s
+                ):
+                    await asyncio.sleep(_MAX_BACKOFF_S)  # the Secret may soon name the standby
+                    continue
                 # The last attempt may have had only a moment.  Then the refusal before it says more.
                 if answers and is_read and error.code is StatusCode.DEADLINE_EXCEEDED:
                     raise answers[-1] from error
@@ -414,6 +425,10 @@ class Connections:
             for connection in order:
                 try:
                     channel = await stack.enter_async_context(connection.use(drop=drop))
+                    if drop is not None and endpoint is None and self._may_move:
+                        stack.callback(
+                            StreamMover(partial(self._is_left, connection), drop, self.gate).cancel
+                        )
                     return channel, connection.endpoint.text
                 except ConnectionFailedError as error:
                     failures.append(without_frames(error))
@@ -438,12 +453,29 @@ class Connections:
     def _may_use_certificate(self) -> bool:
         return bool(self._secret and self._secret.may_be_late and self._tls and self._tls.cert_file)
 
+    @property
+    def _may_move(self) -> bool:
+        return self._secret is not None and self._secret.has_endpoints and not self._connections[0].is_closed
+
+    def _look_for_move(self) -> None:
+        """Adopt other addresses from the Secret.  Other TLS settings wait until the present ones fail."""
+        if self._may_move and (now_s := asyncio.get_running_loop().time()) >= self._look_at_s:
+            self._look_at_s = now_s + LOOK_S
+            route = self._secret and self._secret.route()
+            if route and _targets(route[0]) != _targets(self._endpoints):
+                self._has_moved(self._connections)
+
+    def _is_left(self, connection: Connection) -> bool:
+        self._look_for_move()
+        return connection.is_closed or connection.endpoint.target not in _targets(self._endpoints)
+
     def _has_moved(self, tried: Sequence[Connection]) -> bool:
         """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` were others."""
         route = self._secret and self._secret.route()
         if route and route != (self._endpoints, self._tls):
             # Calls may still use the former connections.  They are closed with the client.
             self._others.update({f"former {id(each)}": each for each in self._connections})
+            self.tokens.expire()
             (self._endpoints, self._tls), self._current = route, 0
             self._connections = [Connection(each, self._tls, self._options, self.gate) for each in route[0]]
             self.tokens.has_certificate = self._may_use_certificate()
@@ -455,6 +487,7 @@ class Connections:
         return asyncio.get_running_loop().time() + options.dial_timeout_s if options.waits_for_start else 0.0
 
     def _order(self) -> list[Connection]:
+        self._look_for_move()
         return self._connections[self._current :] + self._connections[: self._current]
 
     async def _plain_round(
@@ -580,6 +613,10 @@ def is_cancelled() -> bool:
     """Return whether somebody cancels the running task.  grpc raises CancelledError in other cases too."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
+
+
+def _targets(endpoints: Sequence[Endpoint]) -> set[str]:
+    return {each.target for each in endpoints}
 
 
 def _option_ms(seconds: float) -> int:

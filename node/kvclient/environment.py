@@ -82,6 +82,14 @@ class Access:
             key_file=file(self.key_file, "tls.key"),
         )
 
+    def has_endpoints_of_secret(self) -> bool:
+        """Whether the endpoints come from the Secret, as a file or as a variable.  Raises ValueError."""
+        listed = Access().with_secret().endpoints
+        is_chosen = list(self.endpoints) not in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS")))
+        if not listed or is_chosen:
+            return False
+        return _addresses(self.endpoints) <= _addresses(listed)
+
     def required_endpoints(self) -> Sequence[str]:
         """Raises ValueError if there are none."""
         if not self.endpoints:
@@ -122,8 +130,10 @@ class FollowedSecret:
     """Reads the mounted Secret again for a running client.  Its files may be in the middle of a change."""
 
     def __init__(self, given: Access) -> None:
-        self._given = given
         self._found = given.with_secret()
+        self.has_endpoints = given.has_endpoints_of_secret()
+        """Whether the client goes where the Secret leads, which may become another cluster."""
+        self._given = replace(given, endpoints=()) if self.has_endpoints else given
         self._credentials = self._found.credentials()
 
     def attach(self, client: _Follower) -> None:

@@ -73,6 +73,10 @@ class Tokens:
                     await self._fetch()
         return self._token
 
+    def expire(self) -> None:
+        """Log in again before the next call, which goes to another cluster."""
+        self._is_known = self._credentials is None
+
     async def renewed_after(self, error: KvClientError, used: str) -> bool:
         """Get a new token if ``error`` requires it.  Return whether to repeat the call.
 

@@ -23,6 +23,7 @@ from kvclient.errors import KvClientError
 from kvclient.follow.errors import FollowError, OtherSourceError
 from kvclient.methods import Method
 from kvclient.pinned import ConnectionLostError
+from kvclient.takeover import FOLLOW_STATUS
 
 __all__ = [
     "UNCHECKED",
@@ -42,9 +43,6 @@ T = TypeVar("T")
 
 #: Below feature level 2, this is added to the ID of each attempt until a resumed fill has been compared.
 UNCHECKED: Final = 1 << 63
-_STATUS: Final = Method(
-    "/kvcluster.Follow/Status", FollowStatusRequest.SerializeToString, FollowStatusResponse.FromString, True
-)
 _STEP: Final = Method(
     "/kvcluster.Follow/Step", FollowRequest.SerializeToString, FollowResponse.FromString, False
 )
@@ -65,7 +63,7 @@ def new_id() -> int:
 async def status(client: Client) -> FollowStatusResponse:
     """Return the cluster's state, and the lag of the member that answers."""
     try:
-        return await client.call(_STATUS, FollowStatusRequest())
+        return await client.call(FOLLOW_STATUS, FollowStatusRequest())
     except KvClientError as error:
         if error.code is StatusCode.UNIMPLEMENTED:
             text = "can't follow a source: it is etcd, or a kvcluster before version 0.2.0"

@@ -18,6 +18,8 @@ class Gate:
         self.is_guarded = False
         self.was_entered = False
         self.streams: set[DropStream] = set()
+        #: How many blocks run `uninterrupted`.
+        self.exchanges = 0
         self._inside = 0
         self._open = asyncio.Event()
         self._open.set()
@@ -38,9 +40,11 @@ class Gate:
     def uninterrupted(self) -> Iterator[None]:
         """Keep streams open during the block.  A write hangs in grpc if its new stream is cancelled."""
         self._inside += 1
+        self.exchanges += 1
         try:
             yield
         finally:
+            self.exchanges -= 1
             self.leave()
 
     async def close(self) -> None:
