@@ -4,7 +4,7 @@ from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
 from kvoperator.model import names
 from kvoperator.model.observed import Role
 from kvoperator.model.readers import everyone_labels
-from kvoperator.model.serving import LABEL_SERVING, SERVING
+from kvoperator.model.serving import CLOSED, LABEL_SERVING, SERVING
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["client_service", "headless_service"]
@@ -39,6 +39,7 @@ def client_service(
     *,
     has_readers: bool = False,
     can_drain: bool = False,
+    is_closed: bool = False,
 ) -> Manifest:
     """Selects the voters and the readers. Kubernetes chooses and keeps the node port.
 
@@ -46,8 +47,8 @@ def client_service(
     """
     voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
     selector = everyone_labels(cluster) if has_readers else voters
-    if can_drain:
-        selector[LABEL_SERVING] = SERVING
+    if can_drain or is_closed:
+        selector[LABEL_SERVING] = CLOSED if is_closed else SERVING
     spec = spec or ClusterSpec()
     reach: Manifest = {"type": spec.service.type}
     if spec.service.source_ranges:

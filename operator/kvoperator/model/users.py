@@ -10,7 +10,7 @@ from kvoperator.model.auth import ROOT
 from kvoperator.model.names import GROUP
 from kvoperator.model.reading import Reader, SpecError
 
-__all__ = ["LABEL_USER", "Identity", "UsersCondition", "identity_of", "identity_of_role"]
+__all__ = ["LABEL_USER", "Identity", "UsersCondition", "UsersReason", "identity_of", "identity_of_role"]
 
 LABEL_USER: Final = f"{GROUP}/user"
 """On a Secret: the KVUser for which the operator has made it."""
@@ -23,9 +23,17 @@ class UsersCondition(StrEnum):
     MATCH = "UsersMatch"
 
 
+class UsersReason(StrEnum):
+    MATCH = "UsersMatch"
+    ORPHANED = "UsersWithoutKVUser"
+    UNCHECKED = "UsersNotChecked"
+    PENDING = "Pending"
+    CLOSED = "ServiceClosed"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """The names in the cluster. They never change."""
+    """The names in the cluster. Only the cluster can change."""
 
     cluster: str
     user: str

@@ -7,6 +7,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from kvoperator.base.kind import Tools
+from kvoperator.base.user_home import home_of
 from kvoperator.clients.kube import USERS, Manifest
 from kvoperator.errors import KubeConflictError, KubeNotFoundError, KubeRefusedError, MemberError
 from kvoperator.model.names import FINALIZER
@@ -56,7 +57,9 @@ class UserReconciler:
         tools, namespace = self._tools, user["metadata"]["namespace"]
         try:
             spec = parse_user_spec(user["metadata"]["name"], user.get("spec") or {})
-            cluster = await find_cluster(tools, namespace, spec.identity.cluster)
+            cluster = await find_cluster(
+                tools, namespace, await home_of(tools.cache, user, spec.identity.cluster)
+            )
             sync = Sync(tools, user, spec, cluster, memory.checked)
             if cluster.obstacle:
                 if not cluster.spec.is_paused and abs(tools.clock() - memory.renewed_s) >= _POLL_S:

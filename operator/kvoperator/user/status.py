@@ -16,6 +16,7 @@ __all__ = ["BlockedError", "UserReason", "write_status"]
 class UserReason(StrEnum):
     READY = "AllGood"
     ROTATING = "RotatingPassword"
+    MOVE_PENDING = "MovePending"
     PASSWORD_DRIFTED = "PasswordDrifted"
     PASSWORD_RESET = "PasswordDriftCorrected"
     SPEC_INVALID = "SpecInvalid"
@@ -31,8 +32,19 @@ class UserReason(StrEnum):
     REFUSED = "Refused"
 
 
-_READY: Final = (UserReason.READY, UserReason.ROTATING, UserReason.PASSWORD_RESET, UserReason.NO_CONSENT)
-_NORMAL: Final = (UserReason.READY, UserReason.ROTATING, UserReason.CLUSTER_NOT_READY)
+_READY: Final = (
+    UserReason.READY,
+    UserReason.ROTATING,
+    UserReason.PASSWORD_RESET,
+    UserReason.NO_CONSENT,
+    UserReason.MOVE_PENDING,
+)
+_NORMAL: Final = (
+    UserReason.READY,
+    UserReason.ROTATING,
+    UserReason.CLUSTER_NOT_READY,
+    UserReason.MOVE_PENDING,
+)
 
 
 class BlockedError(Exception):

@@ -13,6 +13,7 @@ from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, is_foreign, plan_accounts
+from kvoperator.user.pods import refresh_mounts
 from kvoperator.user.secret import Notes, digest_of, is_own, notes_of, user_secret, values_of
 from kvoperator.user.sources import Sources
 from kvoperator.user.spec import UserSpec
@@ -72,10 +73,20 @@ class Sync:
         values = {"endpoints": cluster.service_url.encode(), "username": name.encode(), **tls.values}
         if password is not None:
             values["password"] = password.encode()
-        await self._report(await self._write(values, notes, live), status, notes, tls.problem)
+        secret = await self._write(values, notes, live)
+        if self._is_moving:
+            await refresh_mounts(tools, secret)
+        await self._report(secret, status, notes, tls.problem)
+
+    @property
+    def _is_moving(self) -> bool:
+        """Whether the Secret has led to another cluster until now."""
+        return (self.user.get("status") or {}).get("cluster") not in (None, self.cluster.name)
 
     async def renew_certificate(self) -> None:
         """Keep the certificate valid while no member answers, so that it works as soon as one does."""
+        if self._is_moving:
+            return
         live = await self.tools.kube.get(SECRETS, self.cluster.namespace, self.spec.secret_name)
         before = values_of(live, self.spec)
         if live is not None and is_own(live, self.user) and before.keys() >= {"endpoints", "username"}:
@@ -189,6 +200,7 @@ class Sync:
             "username": user,
             "secretName": spec.secret_name,
             "secretUID": secret["metadata"]["uid"],
+            "cluster": self.cluster.name,
             "clusterID": hex_id(status.cluster_id),
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
@@ -212,4 +224,9 @@ class Sync:
             )
         elif self._sources.warning:
             reason, message = UserReason.NO_CONSENT, self._sources.warning
+        elif spec.identity.cluster != self.cluster.name:
+            reason = UserReason.MOVE_PENDING
+            message += (
+                f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
+            )
         await write_status(self.tools, self.user, reason, message, fields)

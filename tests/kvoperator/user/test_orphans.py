@@ -1,14 +1,16 @@
 """An account that the operator has made lasts as long as its KVUser, whatever happens to the cluster."""
 
+import asyncio
 from copy import deepcopy
+from dataclasses import replace
 
 import pytest
-from kvoperator.clients.kube import EVENTS, SECRETS, USERS
+from kvoperator.clients.kube import CLUSTERS, EVENTS, PODS, SECRETS, SERVICES, USERS, has_labels
 from kvoperator.model import auth
 from kvoperator.model.names import FINALIZER
-from kvtest.operator.accounts import add_user, read_secret, unmet_promise
+from kvtest.operator.accounts import add_user, read_secret, unmet_promise, user_condition
 from kvtest.operator.follower import FOLLOW
-from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.mistakes import settled, the_cluster, turns
 from kvtest.operator.world import NAMESPACE, World
 
 
@@ -97,19 +99,88 @@ async def test_the_released_finalizer_is_removed(world: World, is_deleted: bool)
     assert ("shop" in world.accounts.roles) != is_deleted
 
 
-async def test_a_standby_names_the_users_that_its_promotion_removes_and_keeps_the_others() -> None:
+def is_reachable(world: World) -> bool:
+    service = world.kube.find(SERVICES, NAMESPACE, "demo")
+    pods = world.kube.all(PODS, NAMESPACE)
+    return service is not None and any(has_labels(pod, service["spec"]["selector"]) for pod in pods)
+
+
+@pytest.mark.parametrize("start", ["waking", "restored"])
+async def test_the_service_leads_to_no_member_that_has_a_deleted_user(world: World, start: str) -> None:
+    if start == "waking":
+        world.change_spec({"hibernated": True})
+        await turns(world, 5)
+        delete_user(world)
+        world.change_spec({"hibernated": False})
+    else:
+        world = World(0, replicas=1, spec={"tls": {"managed": True}})
+        add_account(world, "shop", "kvuser:shop")
+    world.forbidden["list", USERS.plural] = 503  # holds up the removal
+    for _ in range(25):
+        await turns(world, 1)
+        assert not is_reachable(world)
+    assert (world.condition("Available")["status"], world.condition("Ready")["status"]) == ("False", "False")
+    assert world.condition("Ready")["reason"] == "ServiceClosed"
+    world.forbidden.clear()
+    await world.settle()
+    assert is_reachable(world)
+    assert "shop" not in world.accounts.roles
+
+
+def name_cluster(world: World, name: str) -> None:
+    user = world.kube.find(USERS, NAMESPACE, "shop")
+    world.kube.update(USERS, user, lambda one: one["spec"].update(clusterRef={"name": name}))
+
+
+async def test_a_user_stays_until_its_new_cluster_is_promoted_and_no_longer(world: World) -> None:
+    secret = read_secret(world, "shop")
+    name_cluster(world, "standby")
+    await turns(world, 2)
+    metadata = {"name": "standby", "namespace": NAMESPACE}
+    standby = world.kube.put(CLUSTERS, {**the_cluster(world), "metadata": metadata})
+    for phase in ("Following", "Promoted"):
+        assert not unmet_promise(world)
+        assert (user_condition(world)["reason"], read_secret(world, "shop")) == ("MovePending", secret)
+        status = {"status": {"clusterID": "1", "members": None, "follow": {"phase": phase}}}
+        await world.kube.patch(CLUSTERS, NAMESPACE, standby["metadata"]["name"], status, subresource="status")
+        await turns(world, 2)
+    assert "shop" not in world.accounts.roles
+
+
+async def test_a_promoted_standby_has_only_the_users_whose_kvusers_name_it(world: World) -> None:
+    of_main, old = world.kube.find(SECRETS, NAMESPACE, "shop"), read_secret(world, "shop")
     world = await settled(1, follow=dict(FOLLOW), tls={"managed": True})
     for name in ("shop", "gone"):
         add_account(world, name, f"kvuser:{name}")
     add_user(world, clusterRef={"name": "main"})
+    await world.kube.patch(USERS, NAMESPACE, "shop", {"status": {"cluster": "main"}}, subresource="status")
+    world.kube.put(SECRETS, of_main)
     await turns(world, 2)
-    assert world.condition("Ready")["message"].endswith("at the promotion: gone")
+    assert world.condition("Ready")["message"].endswith("at the promotion: gone, shop")
     world.follower.change(world, promote="Switch")
     await world.settle()
     await turns(world, 3)
-    assert world.accounts.passwords == {"shop": "old"}
-    assert world.condition("Ready")["reason"] == "InheritedUsers"
-    add_user(world, "new-shop", username="shop")
-    await turns(world, 3)
-    assert world.accounts.roles == {"shop": {"kvuser:new-shop:shop"}}
-    assert world.condition("Ready")["reason"] == "AllGood"
+    assert world.accounts.passwords == {}
+
+    for name in ("shop", "other"):
+        spec = {"volumes": [{"secret": {"secretName": name}}]}
+        world.kube.put(
+            PODS, {"kind": "Pod", "metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec}
+        )
+    name_cluster(world, "demo")
+    await world.operator_pass()
+    assert world.accounts.passwords == {"shop": old["password"]}
+    assert all(read_secret(world, "shop")[key] != old[key] for key in ("ca.crt", "tls.crt"))
+    shop, other = (world.kube.find(PODS, NAMESPACE, name)["metadata"] for name in ("shop", "other"))
+    assert ("annotations" in shop, "annotations" in other) == (True, False)
+
+
+async def test_users_that_can_not_be_checked_no_longer_count_as_matching(world: World) -> None:
+    async def hang(*_: object) -> None:
+        await asyncio.Event().wait()
+
+    lanes, world.reconciler.tools.lane_wait_s = world.reconciler._lanes, 0
+    lanes["users"] = replace(lanes["users"], propose_live=hang)
+    for status in ("True", "Unknown"):
+        await turns(world, 1, seconds=30)
+        assert world.condition("UsersMatch")["status"] == status

@@ -68,10 +68,16 @@ def test_a_refusal_names_the_field(
 
 @pytest.mark.parametrize(
     "change",
-    [{"username": "a"}, {"clusterRef": {"name": "b"}}, {"login": "Certificate"}, {"secret": {"name": "c"}}],
+    [{"username": "a"}, {"login": "Certificate"}, {"secret": {"name": "c"}}],
 )
 def test_names_cannot_be_changed(api_server: ApiServer, change: dict[str, Any]) -> None:
     path = f"{USERS}/{create(api_server, {})[1]['metadata']['name']}"
     code, answer = api_server.request("PATCH", path, {"spec": change}, "application/merge-patch+json")
     assert code == 422
     assert "can't be changed" in answer["message"]
+
+
+def test_the_cluster_can_be_changed(api_server: ApiServer) -> None:
+    path = f"{USERS}/{create(api_server, {})[1]['metadata']['name']}"
+    change = {"spec": {"clusterRef": {"name": "standby"}}}
+    assert api_server.request("PATCH", path, change, "application/merge-patch+json")[0] == 200

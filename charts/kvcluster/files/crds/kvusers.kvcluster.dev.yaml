@@ -69,10 +69,10 @@ spec:
                 clusterRef:
                   type: object
                   required: [name]
-                  description: The KVCluster. It must be in the same namespace. You can't change this later.
+                  description: >-
+                    The KVCluster. It must be in the same namespace. If you change it, the user and its Secret move
+                    there; to a standby, at its promotion.
                   x-kubernetes-validations:
-                    - rule: self == oldSelf
-                      message: "spec.clusterRef can't be changed: create another KVUser instead"
                     - rule: "!has(self.__namespace__)"
                       message: "spec.clusterRef.namespace can't be set: a KVUser must be in its cluster's namespace"
                   properties:
@@ -222,6 +222,7 @@ spec:
                 username: {type: string, description: The user's name in the cluster.}
                 secretName: {type: string, description: Name of the Secret with the credentials.}
                 secretUID: {type: string, description: The uid of that Secret.}
+                cluster: {type: string, description: The KVCluster that the Secret leads to.}
                 clusterID: {type: string, description: ID of the cluster in which the operator has created the user.}
                 lastPasswordReset:
                   type: string

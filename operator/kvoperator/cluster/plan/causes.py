@@ -17,7 +17,7 @@ from kvoperator.model.observed import ObservedPod
 from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.status import from_timestamp
 from kvoperator.model.units import UnitsCondition
-from kvoperator.model.users import UsersCondition
+from kvoperator.model.users import UsersCondition, UsersReason
 
 __all__ = ["with_cause"]
 
@@ -59,7 +59,7 @@ def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]
     """Ready is never AllGood while a condition of a lane is False, except for Following after a promotion."""
     unwell = [one for one in of_lanes if one.status == "False" and one.reason != FollowReason.PROMOTED]
     unwell.sort(key=lambda one: one.type == ConsentCondition.ISSUER)  # it must not hide a failing backup
-    problems = [one for one in unwell if one.type not in _WARNINGS]
+    problems = [one for one in unwell if one.type not in _WARNINGS or one.reason == UsersReason.CLOSED]
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     causes = [_Found(one.reason.value, one.message) for one in faults]
     if causes:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
+from kvoperator.cluster.plan.access import is_service_closed
 from kvoperator.cluster.plan.decision import REQUEUE_IDLE_S, START_S, Context, Decision, act, wait
 from kvoperator.cluster.plan.evidence import holds_deleted_volume
 from kvoperator.cluster.plan.membership import scale_to
@@ -81,6 +82,13 @@ def with_hibernation(
             and context.observed.status.cluster_id is not None
         )
         if not is_waking:
+            if is_service_closed(context.observed) and found[ConditionType.AVAILABLE].status == "True":
+                put(
+                    ConditionType.AVAILABLE,
+                    False,
+                    Reason.WAKING,
+                    "the Service opens once the users are checked",
+                )
             return list(found.values())
         reason, message = Reason.WAKING, "the members are starting"
     for kind in (ConditionType.AVAILABLE, ConditionType.READY, ConditionType.DEGRADED):

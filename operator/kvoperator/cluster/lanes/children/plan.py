@@ -1,7 +1,9 @@
 """The Kubernetes objects around the members. They are applied when they are missing or have drifted."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
+from kvoperator.cluster.plan.access import awaits_users, is_service_closed
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.drain import can_drain
@@ -24,10 +26,14 @@ ChildAction = ApplyChild | DeleteObject
 def plan_children(context: Context) -> Proposal[ChildAction]:
     # The deletion comes first: the policy must not keep overriding the namespace's policies.
     changes = list(_delete_network_policy(context))
+    observed, must_close = context.observed, awaits_users(context.observed)
     for kind, manifest in _wanted(context):
-        if (action := correction(kind, manifest, context.observed)) is not None:
-            changes.append(change_of(action, context.observed, f"applying {kind}: {action.why}"))
-    return Proposal(changes=tuple(changes))
+        if (action := correction(kind, manifest, observed)) is not None:
+            change = change_of(action, observed, f"applying {kind}: {action.why}")
+            if kind is ChildKind.CLIENT_SERVICE and must_close != is_service_closed(observed):
+                change = replace(change, is_optional=False)
+            changes.append(change)
+    return Proposal(changes=tuple(changes), waits_for="the check of users" if must_close else "")
 
 
 def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
@@ -47,17 +53,23 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
         yield (
             ChildKind.CLIENT_SERVICE,
             client_service(
-                name, namespace, uid, context.spec, has_readers=is_wide, can_drain=can_drain(observed)
+                name,
+                namespace,
+                uid,
+                context.spec,
+                has_readers=is_wide,
+                can_drain=can_drain(observed),
+                is_closed=awaits_users(observed),
             ),
         )
 
 
 def _waits_for_authentication(context: Context) -> bool:
-    """Clients must not reach a new cluster before managed authentication is on."""
+    """Clients must not reach a new cluster before managed authentication is on, and its users are checked."""
     observed = context.observed
     is_on = any((one.type, one.status) == (AUTH_CONDITION, "True") for one in observed.status.conditions)
     is_new = ChildKind.CLIENT_SERVICE not in observed.children
-    return context.spec.root_secret is not None and is_new and not is_on
+    return is_new and (awaits_users(observed) or (context.spec.root_secret is not None and not is_on))
 
 
 def _is_founded_for_good(observed: Observed) -> bool:

@@ -2,10 +2,12 @@
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
 from typing import Final
 
 from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
+from kvoperator.base.user_home import home_of
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import USERS, KubeReader
@@ -26,14 +28,15 @@ __all__ = ["LANE"]
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.RemoveAccounts]:
     spec, observed = context.spec, context.observed
     key = observed.namespace, observed.name
+    kvusers = await _kvusers(tools.cache, observed.namespace)
+    has_kvusers = any(one.cluster == observed.name for one in kvusers)
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         # The members may come back with other data, in which the same revision has other roles.
         tools.known_roles.pop(key, None)
-        return Proposal()
-    kvusers = await _kvusers(tools.cache, observed.namespace)
-    has_users = key in tools.known_roles or any(one.cluster == observed.name for one in kvusers)
-    if not (has_users or spec.auth_secret or spec.has_tls):
-        return Proposal()  # the members have let the operator in without a login, so accounts mean nothing
+        return plan.plan_absent(context, has_kvusers=has_kvusers)
+    if not (has_kvusers or key in tools.known_roles or spec.auth_secret or spec.has_tls):
+        # The members have let the operator in without a login, so accounts mean nothing.
+        return plan.plan_users(context, (), kvusers)
     try:
         return plan.plan_users(context, await _roles(context, tools), kvusers)
     except MemberError as error:
@@ -44,8 +47,9 @@ async def _kvusers(kube: KubeReader, namespace: str) -> set[Identity]:
     found = set()
     for user in await kube.list(USERS, namespace):
         if not is_deleted(user):
-            with suppress(SpecError):  # these fields can't change, so it has never had an account
-                found.add(identity_of(user["metadata"]["name"], user.get("spec") or {}))
+            with suppress(SpecError):  # its user name can't change, so it has never had an account
+                named = identity_of(user["metadata"]["name"], user.get("spec") or {})
+                found |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
     return found
 
 
@@ -70,7 +74,7 @@ async def _roles(context: Context, tools: Tools) -> frozenset[str]:
 
 async def _act(action: plan.RemoveAccounts, context: Context, tools: Tools) -> Sequence[Event]:
     kvusers = await _kvusers(tools.kube, context.observed.namespace)
-    if not all(plan.is_orphan(one, kvusers) for one in action.accounts):
+    if kvusers.intersection(action.accounts):
         raise KubeConflictError("a KVUser has just been created", code=409)
     async with await _accounts(context, tools) as accounts:
         for one in action.accounts:

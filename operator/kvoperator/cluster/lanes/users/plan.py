@@ -6,26 +6,24 @@ asleep, restored or copied from another cluster.
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from enum import StrEnum
+from math import inf
 from typing import Final
 
+from kvoperator.cluster.plan.access import awaits_users
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model import auth
-from kvoperator.model.conditions import Condition, ConditionType, condition
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, condition
 from kvoperator.model.follow import is_following
-from kvoperator.model.users import Identity, UsersCondition, identity_of_role
+from kvoperator.model.observed import ChildKind
+from kvoperator.model.users import Identity, UsersCondition, UsersReason, identity_of_role
 
-__all__ = ["RemoveAccounts", "is_orphan", "plan_removal", "plan_unchecked", "plan_users"]
+__all__ = ["RemoveAccounts", "plan_absent", "plan_removal", "plan_unchecked", "plan_users"]
 
+_ALL_MATCH: Final = "each user that the operator has made has its KVUser"
 _RETRY_S: Final = 2.0
-
-
-class _Reason(StrEnum):
-    MATCH = "UsersMatch"
-    INHERITED = "InheritedUsers"
-    ORPHANED = "UsersWithoutKVUser"
-    UNCHECKED = "UsersNotChecked"
+_OPEN_S: Final = 0.1
+"""The pass after the check opens the Service."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,15 +31,18 @@ class RemoveAccounts:
     accounts: tuple[Identity, ...]
 
 
-def is_orphan(account: Identity, kvusers: Collection[Identity]) -> bool:
-    """A KVUser of another cluster keeps its account, or a switch to a standby would lock applications out.
-
-    Such an account gives way to a KVUser of this cluster that wants its name.
-    """
-    if account in kvusers:
-        return False
-    is_claimed = any((one.cluster, one.user) == (account.cluster, account.user) for one in kvusers)
-    return is_claimed or all(one.role != account.role for one in kvusers)
+def plan_absent(context: Context, *, has_kvusers: bool) -> Proposal[RemoveAccounts]:
+    """While no member serves. A cluster that was stopped, or is new, may come up with deleted users."""
+    spec, observed, workload = context.spec, context.observed, context.observed.workload
+    is_new = observed.status.cluster_id is None and ChildKind.CLIENT_SERVICE not in observed.children
+    is_stopped = workload.replicas == 0 if workload is not None else not observed.pods
+    had_accounts = any(one.type == UsersCondition.MATCH for one in observed.status.conditions)
+    may_have_accounts = has_kvusers or had_accounts or spec.auth_secret or (is_new and spec.has_tls)
+    must_close = awaits_users(observed) or (may_have_accounts and (is_new or is_stopped))
+    if not must_close or is_following(spec.follow, observed.status):
+        return Proposal()
+    message = "the client Service stays closed until the users are compared with the KVUsers"
+    return Proposal(conditions=_conditions(context, UsersReason.PENDING, message))
 
 
 def plan_users(
@@ -50,30 +51,35 @@ def plan_users(
     """``kvusers`` are all those of the namespace."""
     observed = context.observed
     accounts = [found for role in sorted(roles) if (found := identity_of_role(observed.name, role))]
-    if not accounts:
-        return Proposal()
-    orphans = tuple(one for one in accounts if is_orphan(one, kvusers))
-    reason, message = _Reason.MATCH, "each user that the operator has made has its KVUser"
+    orphans = tuple(one for one in accounts if one not in kvusers)
     if is_following(context.spec.follow, observed.status):
-        claimed = {one.user for one in kvusers if one.cluster == observed.name}
-        if doomed := [one for one in orphans if one.user not in claimed]:
-            reason = _Reason.ORPHANED
-            message = (
-                f"create KVUsers for these users, or they lose access at the promotion: {_names(doomed)}"
-            )
-    elif orphans:
-        return _remove(context, orphans)
-    elif inherited := [one for one in accounts if one not in kvusers]:
-        reason = _Reason.INHERITED
+        return Proposal(conditions=_of_standby(context, orphans, kvusers) if accounts else ())
+    if orphans and any(one.is_fenced for one in observed.statuses.values()):
         message = (
-            f"these users keep old passwords and permissions, because their KVUsers name another cluster: "
-            f"{_names(inherited)}. Create KVUsers with these user names for this cluster"
+            "a standby has taken over, so no user can be removed here. These can read the old data until you "
+            f"delete or hibernate this cluster: {_names(orphans)}"
         )
-    return Proposal(conditions=_conditions(context, reason, message))
+        return Proposal(conditions=_conditions(context, UsersReason.ORPHANED, message))
+    if orphans:
+        return _remove(context, orphans)
+    return Proposal(
+        conditions=_conditions(context, UsersReason.MATCH, _ALL_MATCH) if accounts else (),
+        requeue_after_s=_OPEN_S if awaits_users(observed) else inf,
+    )
+
+
+def _of_standby(
+    context: Context, orphans: Iterable[Identity], kvusers: Collection[Identity]
+) -> tuple[Condition]:
+    claimed = {one.user for one in kvusers if one.cluster == context.observed.name}
+    if doomed := _names(one for one in orphans if one.user not in claimed):
+        message = f"name this cluster in these users' KVUsers, or they lose access at the promotion: {doomed}"
+        return _conditions(context, UsersReason.ORPHANED, message)
+    return _conditions(context, UsersReason.MATCH, _ALL_MATCH)
 
 
 def plan_unchecked(context: Context, error: str) -> Proposal[RemoveAccounts]:
-    shown = _conditions(context, _Reason.UNCHECKED, f"the operator can't list the roles: {error}")
+    shown = _conditions(context, UsersReason.UNCHECKED, f"the operator can't list the roles: {error}")
     return Proposal(conditions=shown, requeue_after_s=_RETRY_S)
 
 
@@ -97,13 +103,15 @@ def _remove(context: Context, orphans: tuple[Identity, ...]) -> Proposal[RemoveA
         is_routine=any((one.type, one.status) == (ConditionType.READY, "True") for one in before),
     )
     message = f"these users have no KVUser, and are not removed yet: {_names(orphans)}"
-    return Proposal(changes=(change,), conditions=_conditions(context, _Reason.ORPHANED, message))
+    return Proposal(changes=(change,), conditions=_conditions(context, UsersReason.ORPHANED, message))
 
 
 def _names(accounts: Iterable[Identity]) -> str:
     return ", ".join(one.user for one in accounts)
 
 
-def _conditions(context: Context, reason: _Reason, message: str) -> tuple[Condition]:
-    generation = context.observed.generation
-    return (condition(UsersCondition.MATCH, reason is _Reason.MATCH, reason, message, generation=generation),)
+def _conditions(context: Context, reason: UsersReason, message: str) -> tuple[Condition]:
+    if reason in (UsersReason.ORPHANED, UsersReason.UNCHECKED) and awaits_users(context.observed):
+        reason, message = UsersReason.CLOSED, f"the client Service is closed: {message}"
+    status = ConditionStatus.UNKNOWN if reason is UsersReason.PENDING else reason is UsersReason.MATCH
+    return (condition(UsersCondition.MATCH, status, reason, message, generation=context.observed.generation),)

@@ -1,0 +1,31 @@
+"""Hurries a changed Secret into the pods that mount it."""
+
+from contextlib import suppress
+from typing import Final
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.kube import PODS, Manifest
+from kvoperator.errors import KubeError
+from kvoperator.model.names import GROUP
+
+__all__ = ["refresh_mounts"]
+
+_ANNOTATION: Final = f"{GROUP}/secret-version"
+
+
+async def refresh_mounts(tools: Tools, secret: Manifest) -> None:
+    """A kubelet updates a pod's volumes when the pod changes, and otherwise only after a minute or more."""
+    metadata = secret["metadata"]
+    patch = {"metadata": {"annotations": {_ANNOTATION: metadata["resourceVersion"]}}}
+    for pod in await tools.kube.list(PODS, metadata["namespace"]):
+        if any(_has_secret(volume, metadata["name"]) for volume in pod["spec"].get("volumes") or ()):
+            await tools.guard.confirm(is_harmless=True)
+            with suppress(KubeError):  # this pod gets the Secret at the usual time
+                await tools.kube.patch(PODS, metadata["namespace"], pod["metadata"]["name"], patch)
+
+
+def _has_secret(volume: Manifest, name: str) -> bool:
+    projected = (
+        one.get("secret", {}).get("name") for one in volume.get("projected", {}).get("sources") or ()
+    )
+    return name in (volume.get("secret", {}).get("secretName"), *projected)
