@@ -31,9 +31,16 @@ __all__ = ["migrate"]
 
 T = TypeVar("T")
 
+#: A server tells a lease's remaining time in whole seconds, so a shorter watch could miss any renewal.
+_MIN_WATCH_S = 3
 _PROBES = (
     "the switch stops the source with an alarm, which fails its health probes.  First turn off its liveness"
     " probe, hooks that remove members, and automatic restores, or the way back can be lost"
+)
+_ALARM_ONLY = (
+    "the source's alarm stops neither renewals of leases nor changes of users.  It is unknown whether"
+    " clients are left there, who would believe in locks that this cluster hands on.  Shut the source down,"
+    " or look for them with `kvctl migrate switch --watch-source 1m`"
 )
 
 
@@ -59,7 +66,7 @@ def _follow(**params: Any) -> None:
     logger.handlers, logger.propagate = [handler], False
     logger.setLevel(logging.INFO)
 
-    async def follow(target: Client) -> FollowState | None:
+    async def follow(target: Client) -> None:
         async with _source(params, credentials) as source:
             follower = Follower(
                 source,
@@ -69,13 +76,29 @@ def _follow(**params: Any) -> None:
                 max_pause_s=params["max_pause"],
                 replaces_at=params["replace_copy_at"] or 0,
             )
-            return await _run_until_signal(follower)
+            await _run_until_signal(follower, source)
 
-    if (state := _run(follow)) is not None:
-        _print_switched(state)
+    _run(follow)
 
 
-async def _run_until_signal(follower: "Follower") -> FollowState | None:
+async def _follow_and_look_back(follower: "Follower", source: Client) -> None:
+    from kvtools.migrate.fence import has_own_fence
+    from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
+
+    _print_switched(state := await follower.run())
+    try:
+        if state.was_forced or await has_own_fence(source):
+            return
+        _warn(_ALARM_ONLY)
+        if duration_s := await renewal_period_s(source):
+            click.echo(f"Watching the source's leases for {duration_s:g} s.", err=True)
+            if found := await find_stragglers(source, duration_s):
+                _warn(found)
+    except (FollowError, KvClientError) as error:
+        _warn(f"it is unknown whether clients are left at the source: {error}")
+
+
+async def _run_until_signal(follower: "Follower", source: Client) -> None:
     """The first signal lets the follower finish its calls and a switch.  A second one ends it at once."""
     signals: asyncio.Queue[int] = asyncio.Queue()
     received = 0
@@ -90,14 +113,14 @@ async def _run_until_signal(follower: "Follower") -> FollowState | None:
         await follower.leave()
         running.cancel()
 
-    running, stopping = asyncio.create_task(follower.run()), asyncio.create_task(stop())
+    running = asyncio.create_task(_follow_and_look_back(follower, source))
+    stopping = asyncio.create_task(stop())
     await asyncio.wait([running])
     stopping.cancel()
     if not running.cancelled():
-        return running.result()
-    if received == signal.SIGINT:
+        running.result()
+    elif received == signal.SIGINT:
         raise click.Abort
-    return None
 
 
 migrate = LazyGroup(
@@ -193,7 +216,11 @@ def _print_following(found: FollowStatusResponse) -> None:
 
 def _warn_of_probes(found: FollowStatusResponse) -> None:
     if found.state.phase == FollowState.FOLLOWING and not found.spares_probes:
-        click.echo(f"Warning: {_PROBES}.", err=True)
+        _warn(_PROBES)
+
+
+def _warn(text: str) -> None:
+    click.echo(f"Warning: {text}.", err=True)
 
 
 @migrate.command("switch")
@@ -205,8 +232,16 @@ def _warn_of_probes(found: FollowStatusResponse) -> None:
 )
 @click.option("--skip-hash-check", is_flag=True, help="Don't compare HashKV of both sides.")
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Give up after this time.")
-def switch(force: bool, skip_hash_check: bool, timeout: float) -> None:
+@click.option(
+    "--watch-source",
+    type=DURATION,
+    help="After the switch, or after an earlier one, watch the source for this long.  Fail if clients still"
+    " renew leases or change users there.",
+)
+def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: float | None) -> None:
     """Stop the source's writes, compare both sides, and let this cluster take over."""
+    if watch_source is not None and (force or watch_source < _MIN_WATCH_S):
+        raise click.UsageError(f"--watch-source needs at least {_MIN_WATCH_S}s, and a switch without --force")
     parent = click.get_current_context().parent
     source_options = parent.params if parent else {}
 
@@ -219,12 +254,30 @@ def switch(force: bool, skip_hash_check: bool, timeout: float) -> None:
         else:
             _warn_of_probes(before)
             _print_switched(await control.switch(client, timeout_s=timeout, skips_hash=skip_hash_check))
+            if not before.spares_probes:
+                _warn(_ALARM_ONLY)
+        if watch_source:
+            await _watch_source(before.state, source_options, watch_source)
 
     _run(take_over)
 
 
+async def _watch_source(state: FollowState, params: dict[str, Any], duration_s: float) -> None:
+    from kvtools.migrate.stragglers import find_stragglers
+
+    try:
+        async with _former_source(state, params) as source:
+            found = await find_stragglers(source, duration_s)
+    except (FollowError, KvClientError) as error:
+        found = f"it is unknown whether clients are left at the source: {error}"
+    if found:
+        raise FollowError(f"this cluster has taken over, but {found}")
+    click.echo(f"For {duration_s:g} s, the source showed no renewal and no change of users.", err=True)
+
+
 async def _repeat_switch(state: FollowState, params: dict[str, Any], *, force: bool) -> None:
     """A script may retry after a timeout, but a person may also want a new move.  Only the source tells."""
+    from kvtools.migrate.fence import has_own_fence
     from kvtools.migrate.proof import check_finished_move
 
     if force:
@@ -237,6 +290,8 @@ async def _repeat_switch(state: FollowState, params: dict[str, Any], *, force: b
     try:
         async with _former_source(state, params) as source:
             await check_finished_move(source, state)
+            if not await has_own_fence(source):
+                _warn(_ALARM_ONLY)
     except FollowError as error:
         raise FollowError(f"{refusal}  Another move needs a new cluster ({error})") from None
     except (KvClientError, click.UsageError) as error:
@@ -257,6 +312,7 @@ def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
 
 
 def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
+    _warn("it is unknown whether the source still runs, or whether another standby has taken over too")
     seen = max(before.source_revision, state.switched_revision)
     if not session().is_plain:
         revisions = {"revision": state.switched_revision, "source_revision": seen}
@@ -285,8 +341,9 @@ def _print_switched(state: FollowState) -> None:
         write_line(json.dumps(_state_fields(state)))
     else:
         unasked = "may or may not be stopped" if state.fence_id else "was not stopped"
-        source = unasked if state.was_forced else "takes no more writes"
+        source = unasked if state.was_forced else "takes no more writes of keys"
         write_line(f"{_switched(state)}  The source {source}.")
+    sys.stdout.flush()  # the command may go on to watch the source
 
 
 def _switched(state: FollowState) -> str:

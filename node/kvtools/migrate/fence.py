@@ -34,7 +34,7 @@ from kvnode.storage.snapshots import MAGIC
 from kvtools.changes.continuity import member_ids
 from kvtools.changes.reader import current
 
-__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "needs_alarm"]
+__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_own_fence", "needs_alarm"]
 
 #: How a server with a CORRUPT alarm refuses a write.
 FENCED: Final = "etcdserver: corrupt cluster"
@@ -205,6 +205,11 @@ class Fence:
 async def needs_alarm(source: Client) -> bool:
     """Whether only an alarm stops this source.  Any alarm fails its health probes."""
     return not (await _status(source)).has_level_2
+
+
+async def has_own_fence(source: Client) -> bool:
+    """Whether the source is stopped without an alarm.  Only then does it refuse renewals and new users."""
+    return bool((await _status(source)).state.fenced_by)
 
 
 async def _status(source: Client) -> FollowStatusResponse:

@@ -15,6 +15,7 @@ from kvclient.follow.errors import FollowError
 from kvclient.keys import everything
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 
+from kvtools.changes.continuity import auth_revision_of
 from kvtools.changes.reader import current
 from kvtools.migrate.feed import Feed
 from kvtools.migrate.fence import HASH_TIMEOUT_S, Fence
@@ -71,7 +72,8 @@ class Switch:
             await fence.check_in_charge()  # comparing can take minutes
         self._passing.is_fencing = True
         await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=state.switch_id))
-        await feed.sync()
+        # Only a whole poll shows a new password on etcd 3.4.
+        await feed.sync(is_whole=not await auth_revision_of(source))
         with self._passing.paused():
             paused_s = loop.time()
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
@@ -81,13 +83,15 @@ class Switch:
             if state.switch_id in self._raised and (await control.status(steps.target)).has_level_2:
                 await steps.send(FollowRequest(step=FollowRequest.NOTE, switch_id=state.switch_id))
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
-                revision = (await current(source)).revision
+                revision, auth_revision = (await current(source)).revision, await auth_revision_of(source)
                 # In this order, because a poll keeps the leases that revisions after its start have used.
                 await feed.reach(revision)
                 await feed.sync()
                 if compares_again and await compare(source, steps.target, feed) is None:
                     raise FollowError("the hashes can't be compared, because the compaction marks differ")
                 await fence.confirm(revision)
+                if await auth_revision_of(source) != auth_revision:  # an alarm doesn't prevent that
+                    raise FollowError("users or roles were changed at the source during the switch")
             pause_ms = round((loop.time() - paused_s) * 1000)
             await steps.send(
                 FollowRequest(

@@ -18,6 +18,7 @@ from kvtest.grpc_proxies import etcd_proxy
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtools.migrate.fence import Fence
+from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
 
 Start = Callable[..., ClusterProcesses]
 Connect = Callable[..., Client]
@@ -218,3 +219,45 @@ async def test_a_finished_move_is_not_taken_for_the_next_one(start: Start, conne
         assert "Another move needs a new cluster" in done.stderr
     forced = await kvctl(new, "migrate", "switch", "--force")
     assert (forced.returncode, "The source" in forced.stdout) == (0, False)
+
+
+@pytest.mark.parametrize("kind", ["etcd", "2184b70"])
+async def test_a_switch_names_what_clients_still_do_at_the_source(
+    start: Start, connect: Connect, kind: str
+) -> None:
+    source, target = connect(start(kind)), connect(new := start())
+    held, idle = [(await source.lease.grant(900)).ID for _ in range(2)]
+    await source.put("lock", "", lease_id=held)
+    async with following(source, target):
+        done = await kvctl(new, "migrate", "switch")
+    assert (done.returncode, "stops neither renewals" in done.stderr) == (0, True)
+    assert (await renewal_period_s(source), await find_stragglers(source, 1)) == (0, "")
+
+    async def is_noticed() -> bool:
+        """A busy machine may delay all renewals for as long as one watch takes."""
+        watching = asyncio.create_task(kvctl(new, "migrate", "switch", "--watch-source=3s"))
+        while not (await asyncio.wait([watching], timeout=0.2))[0]:
+            await source.lease.keep_alive_once(held)
+            await source.auth.add_role(str(control.new_id()))
+        code, text = watching.result().returncode, watching.result().stderr
+        assert f"{idle:x}" not in text
+        return code == 1 and f"{held:x} with the key 'lock'" in text and "roles were changed" in text
+
+    await eventually(is_noticed, "the switch names the lease")
+
+
+async def test_a_change_of_users_behind_the_alarm_undoes_the_switch(
+    start: Start, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, confirm = connect(start("etcd")), connect(start()), Fence.confirm
+
+    async def confirm_late(fence: Fence, revision: int) -> None:
+        await source.auth.delete_user("dismissed")
+        await confirm(fence, revision)
+
+    await source.auth.add_user("dismissed", None)
+    monkeypatch.setattr(Fence, "confirm", confirm_late)
+    async with following(source, target):
+        with pytest.raises(FollowError, match="changed at the source during the switch"):
+            await control.switch(target)
+        assert (await source.put("key", "1")).header.revision == 2

@@ -1,0 +1,89 @@
+"""Looks for clients that still use a source after its switch.
+
+An alarm stops neither renewals of leases nor changes of users, and no call of etcd's API does.  So the holder
+of a lock there doesn't notice that the new cluster lets its lease expire.
+"""
+
+import asyncio
+import math
+from typing import Final, NamedTuple
+
+from kvclient.client import Client
+from kvclient.follow.errors import FollowError
+
+from kvtools.changes.continuity import auth_revision_of
+from kvtools.changes.reader import current
+
+__all__ = ["find_stragglers", "renewal_period_s"]
+
+#: The default of etcd's sessions, on which locks and elections are built.
+_SESSION_TTL_S: Final = 60
+#: A server tells remaining times in whole seconds.
+_ROUNDING_S: Final = 1.0
+#: A renewal that the follower has passed on may still be under way.
+_SETTLE_S: Final = 1.0
+_PARALLEL_CALLS: Final = 64
+_SHOWN: Final = 10
+
+
+class _Life(NamedTuple):
+    """When a lease expires, by the event loop's clock."""
+
+    earliest_s: float
+    latest_s: float
+    granted_s: int
+
+
+async def renewal_period_s(source: Client) -> float:
+    """Return how long it takes until each session has renewed its lease, or 0 if there is none."""
+    lives = (await _lives(source)).values()
+    periods_s = (life.granted_s / 3 + 2 * _ROUNDING_S for life in lives if life.granted_s <= _SESSION_TTL_S)
+    return math.ceil(max(periods_s, default=0))
+
+
+async def find_stragglers(source: Client, duration_s: float) -> str:
+    """Watch the source for this long.  Say what its clients have done, if anything.
+
+    Raises:
+        FollowError: An election has made that impossible.
+    """
+    term, auth_revision = (await current(source)).raft_term, await auth_revision_of(source)
+    await asyncio.sleep(_SETTLE_S)
+    before = await _lives(source)
+    await asyncio.sleep(duration_s)
+    after = await _lives(source)
+    if (await current(source)).raft_term != term:
+        raise FollowError("the source has elected a leader, which renews all leases")
+    renewed = sorted(
+        one for one in before.keys() & after.keys() if after[one].earliest_s > before[one].latest_s
+    )
+    found = []
+    if renewed:
+        names = [await _describe(source, lease_id) for lease_id in renewed[:_SHOWN]]
+        found.append(
+            f"clients still renew {len(renewed)} of the source's leases, which expire in this cluster:"
+            f" {', '.join(names)}"
+        )
+    if await auth_revision_of(source) != auth_revision:
+        found.append("users or roles were changed at the source, and this cluster lacks that change")
+    return f"{'; '.join(found)}.  Shut the source down" if found else ""
+
+
+async def _lives(source: Client) -> dict[int, _Life]:
+    loop, lives = asyncio.get_running_loop(), {}
+    ids = [lease.ID for lease in (await source.lease.list()).leases]
+    for start in range(0, len(ids), _PARALLEL_CALLS):
+        asked_s = loop.time()
+        for lease in await asyncio.gather(
+            *map(source.lease.time_to_live, ids[start : start + _PARALLEL_CALLS])
+        ):
+            if lease.TTL > 0:  # the alarm keeps expired leases
+                lives[lease.ID] = _Life(
+                    asked_s + lease.TTL, loop.time() + lease.TTL + _ROUNDING_S, lease.grantedTTL
+                )
+    return lives
+
+
+async def _describe(source: Client, lease_id: int) -> str:
+    keys = (await source.lease.time_to_live(lease_id, keys=True)).keys
+    return f"{lease_id:x}" + (f" with the key {repr(min(keys))[1:]}" if keys else "")
