@@ -14,7 +14,7 @@ from kvnode.backup.changes import Change, Hash, decode_changes
 
 from kvtools.backup.catalog import Catalog, Point, Segment, Snapshot
 from kvtools.backup.choice import catalogs_of, choose_generation, folder_of_generation
-from kvtools.backup.names import folder_of
+from kvtools.backup.names import GENERATIONS_MARKER, folder_of
 from kvtools.backup.notes import Note, name_of
 from kvtools.backup.retention import Retention, files_before
 from kvtools.backup.subfolder import Subfolder
@@ -103,8 +103,15 @@ class Archive:
         self.store.put(_REASON, f"{reason}\n".encode())
 
     def put_note(self, cluster_id: int, note: Note) -> None:
+        self._put_empty(name_of(cluster_id, note))
+
+    def mark_generations(self) -> None:
+        """Shut out the programs that know only the first generation."""
+        self._put_empty(GENERATIONS_MARKER)
+
+    def _put_empty(self, name: str) -> None:
         # A locked bucket may refuse to write a file again.
-        if not self.store.exists(name := name_of(cluster_id, note)):
+        if not self.store.exists(name):
             self.store.put(name, b"")
 
     def put_snapshot_data(

@@ -101,9 +101,7 @@ class Archiver:
                 await wait_for_event(self._needs_snapshot, min(wait_s, _CHECK_S))
                 await self._check_snapshot(tries_key=False)
                 continue
-            if self._settings.is_continuous:
-                await self._recorder.is_recording.wait()
-            snapshot = await retry(self.status, "snapshot", self._snapshot, _MAX_SNAPSHOT_RETRY_S)
+            snapshot = await retry(self.status, "snapshot", self._snapshot_when_ready, _MAX_SNAPSHOT_RETRY_S)
             while self._waiting:
                 if not (future := self._waiting.pop()).done():
                     future.set_result(snapshot)
@@ -127,6 +125,12 @@ class Archiver:
             if problem := await find_problem():
                 logger.warning("%s; taking a new snapshot", problem)
                 self._needs_snapshot.set()
+
+    async def _snapshot_when_ready(self) -> Snapshot:
+        """Each try waits for the recorder, whose connection may be the only proof of the history."""
+        if self._settings.is_continuous:
+            await self._recorder.is_recording.wait()
+        return await self._snapshot()
 
     async def _snapshot(self, on_progress: Progress = None) -> Snapshot:
         self._needs_snapshot.clear()

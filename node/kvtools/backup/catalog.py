@@ -9,6 +9,7 @@ from kvtools.backup.clock import PRECISION_MS
 from kvtools.backup.holes import ClockHole, clock_jumps, outages
 from kvtools.backup.names import (
     FORMAT_VERSION,
+    GENERATIONS_MARKER,
     Segment,
     Segments,
     Snapshot,
@@ -61,7 +62,7 @@ class Catalog:
 
     def add(self, name: str, size_bytes: int) -> None:
         """Add a file to a catalog that was made without any.  Call `finish` after the last."""
-        if found := _FOLDER.match(name):
+        if (found := _FOLDER.match(name)) and name != GENERATIONS_MARKER:
             self._check_folder(name, int(found[1]), int(found[2], 16))
             if segment := Segments.pack(name, size_bytes):
                 self._packed.append(segment)

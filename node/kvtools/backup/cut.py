@@ -11,6 +11,7 @@ from kvnode.backup.replay import Replay, auth_state
 from kvtools.backup.archive import Archive
 from kvtools.backup.clock import PRECISION_MS
 from kvtools.backup.notes import Hole, UsersHole
+from kvtools.backup.unproven import DEFAULT_POLL_MS, Interruptions
 from kvtools.backup.users import may_withdraw_access, period_of_change
 from kvtools.backup.window import HoleError, Point, Window
 from kvtools.changes.errors import DamagedFileError
@@ -20,7 +21,6 @@ __all__ = ["Cut"]
 
 #: The first poll that ends after a point may have read the users before it.
 _LATER_POLLS: Final = 2
-_DEFAULT_POLL_MS: Final = 4000
 
 
 class _Poll(NamedTuple):
@@ -35,7 +35,10 @@ class Cut:
         self._archive, self._window, self._point, self._unclaimed = archive, window, point, unclaimed
         #: The last change and the last poll before the point.
         self._last = self._progress = Change(Kind.PROGRESS, window.snapshot.revision, window.first_time_ms)
-        self._poll_ms = _DEFAULT_POLL_MS
+        self._poll_ms = DEFAULT_POLL_MS
+        self._former_progress = self._progress
+        #: Those of version 0.2.0, up to the point.
+        self.interruptions = Interruptions(window.snapshot.revision, window.first_time_ms)
         self._is_past = self._is_unclaimed = False
         self._later_polls: list[_Poll] = []
         #: Whether the change that `settle_users` couldn't place may have taken somebody's access away.
@@ -53,8 +56,10 @@ class Cut:
                 self._look_ahead(change, changes)
                 return
             if change.kind is Kind.PROGRESS:
-                self._poll_ms = max(change.time_ms - self._progress.time_ms, _DEFAULT_POLL_MS)
-                self._progress = change
+                self._poll_ms = max(change.time_ms - self._progress.time_ms, DEFAULT_POLL_MS)
+                self._former_progress, self._progress = self._progress, change
+            if self._is_unclaimed:
+                self.interruptions.add(change)
             self._last = change
             yield change
 
@@ -86,9 +91,13 @@ class Cut:
         return None
 
     def last_poll_before_end(self, replay: Replay) -> Change | None:
-        """Return the last poll, if the cluster has users and no poll follows the replay's revision."""
-        is_unpolled = not self._later_polls and self._progress.revision < replay.revision
-        return self._progress if is_unpolled and auth_state(replay.users) != auth_state({}) else None
+        """Return the last poll with the revision before it, unless it began after the replay's last write."""
+        *_, former, last = (
+            self._former_progress,
+            self._progress,
+            *(each.progress for each in self._later_polls),
+        )
+        return last._replace(revision=former.revision) if former.revision < replay.revision else None
 
     def users_known_until(self) -> int | None:
         """Return the time of the last poll or of the snapshot, unless one is at the point or after it."""

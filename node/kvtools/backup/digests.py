@@ -2,14 +2,18 @@
 
 from typing import NamedTuple
 
+from kvnode.backup.changes import Change, Kind
 from kvnode.backup.replay import Replay
 from kvnode.mvcc.records import parse_record
+from kvnode.pb.kv_pb2 import Event
+from kvnode.pb.rpc_pb2 import WatchResponse
 from kvnode.storage.keyspace import LEASE_PREFIX, REVISION_PREFIX, is_seal_key, lease_key, split_revision_key
 
+from kvtools.backup.notes import Keys
 from kvtools.backup.window import Window
 from kvtools.changes.continuity import digest_of
 
-__all__ = ["Digests", "digests_of"]
+__all__ = ["Digests", "advance", "digests_of"]
 
 
 class Digests(NamedTuple):
@@ -51,3 +55,23 @@ def digests_of(replay: Replay, window: Window) -> Digests:
         elif not fits:
             misfit = misfit or revision
     return Digests(of_snapshot, total, misfit, bool(orphans))
+
+
+def advance(keys: Keys | None, change: Change) -> tuple[Keys | None, Change]:
+    """Return the digest after a change whose events have their previous pairs, and the change without them.
+
+    The digest is None once a compaction has taken such a pair.
+    """
+    if change.kind is not Kind.EVENTS:
+        return keys, change
+    message, difference = WatchResponse.FromString(change.data), 0
+    for event in message.events:
+        if event.type == Event.PUT:
+            difference += digest_of(event.kv)
+        if event.HasField("prev_kv"):
+            difference -= digest_of(event.prev_kv)
+            event.ClearField("prev_kv")
+        elif event.kv.version != 1:
+            keys = None
+    after = Keys(change.revision, keys.digest + difference) if keys else None
+    return after, change._replace(data=message.SerializeToString())

@@ -12,12 +12,13 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Point, Segment, Window, time_text
 from kvtools.backup.cut import Cut
 from kvtools.backup.notes import Hole, Origin
+from kvtools.backup.unproven import is_unchecked
 from kvtools.backup.users import MAX_DOUBT_MS, may_withdraw_access
 from kvtools.backup.window import HoleError
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import map_ahead
 
-__all__ = ["refuse_lost_users", "report_inexact_time", "settle_users"]
+__all__ = ["refuse_lost_users", "report_inexact_time", "report_interruptions", "settle_users"]
 
 logger = logging.getLogger(__name__)
 
@@ -29,11 +30,22 @@ def report_inexact_time(point: Point, catalog: Catalog, revision: int) -> None:
         )
 
 
+def report_interruptions(cut: Cut, catalog: Catalog, window: Window) -> None:
+    later = next((each for each in catalog.snapshots if each > window.snapshot), None)
+    if cut.interruptions.any_since(0) and is_unchecked(catalog, window, later):
+        logger.warning(
+            "version 0.2.0 archived these changes across an interruption, so they may join two histories;"
+            " `kvctl backup verify` tells whether they are proven"
+        )
+
+
 def settle_users(point: Point, cut: Cut, replay: Replay) -> None:
     if doubt := cut.settle_users(replay):
         _report_unknown_users(point, doubt, replay.revision, may_revive_access=cut.may_revive_access)
     elif poll := cut.last_poll_before_end(replay):
-        text = "users and roles were last read at %s, at revision %d; later changes are missing"
+        text = "users and roles were last read at %s, after revision %d; any later changes are missing"
+        if auth_state(replay.users) == auth_state({}):
+            text += ". There were none then, and authentication was off"
         logger.warning(text, time_text(poll.time_ms), poll.revision)
 
 
@@ -80,7 +92,7 @@ def _users_since(files: Archive, catalog: Catalog, revision: int) -> Iterator[di
 def _unknown_users(point: Point, instead: str, cause: str = "") -> BackupError:
     return BackupError(
         f"cannot restore {point}: its users are unknown{cause}, and the earlier ones may have access that was"
-        f" withdrawn. Restore {instead}, or use `kvctl backup restore --allow-earlier-users`"
+        f" withdrawn. Restore {instead}, or use --allow-earlier-users (in a KVCluster: allowEarlierUsers)"
     )
 
 

@@ -12,7 +12,7 @@ from kvclient.errors import CompactedError, KvClientError, PermissionDeniedError
 from kvtools.backup.archive import Archive, Manifest
 from kvtools.backup.catalog import Catalog, Point
 from kvtools.backup.digests import digests_of
-from kvtools.backup.notes import Origin
+from kvtools.backup.notes import Keys, Origin
 from kvtools.backup.restoring import replayed
 from kvtools.changes.continuity import HASH_TIMEOUT_S, Break, Cause, Mark, check, digest_at
 from kvtools.changes.errors import BackupError, DamagedFileError
@@ -49,6 +49,7 @@ async def join(
         if (found := await check_end(client, archive, catalog, scratch)) is None:
             return catalog
         number = catalog.generation + 1
+        await in_thread(archive.mark_generations)
         await in_thread(partial(archive.generation(number).begin, found.text))
         logger.warning("%s; backups go on in generation %d, and the earlier ones stay", found.text, number)
 
@@ -101,11 +102,10 @@ async def _check(
                 answer = await client.maintenance.hash_kv(revision=revision, timeout_s=HASH_TIMEOUT_S)
                 if answer.hash == manifest.hash.value:
                     return True
+        if not archive.can_read:
+            return await _has_noted_keys(client, catalog, revision)
         point = Point(revision)
-        if (
-            not (archive.can_read and catalog.has(point))
-            or (expected := await digest_at(client, revision)) is None
-        ):
+        if not catalog.has(point) or (expected := await digest_at(client, revision)) is None:
             return None
         with suppress(BackupError):  # damage must not prevent the backup that replaces the file
             found = await in_thread(
@@ -118,6 +118,13 @@ async def _check(
     manifest = await in_thread(lambda: _manifest_at(archive, catalog, revision))
     mark = Mark(catalog.cluster_id or 0, revision, history_id, term_id, auth_revision=auth_revision)
     return await check(client, mark, same_keys)
+
+
+async def _has_noted_keys(client: Client, catalog: Catalog, revision: int) -> bool | None:
+    noted = {each.digest for each in catalog.notes(Keys) if each.revision == revision}
+    if not noted or (found := await digest_at(client, revision)) is None:
+        return None
+    return noted == {found}
 
 
 def _manifest_at(archive: Archive, catalog: Catalog, revision: int) -> Manifest | None:

@@ -1,7 +1,4 @@
-"""Looks for two histories in one generation.  All calls block.
-
-Version 0.2.0 went on after a reconnect without a proof that the cluster was the same.
-"""
+"""Looks for two histories in one generation.  All calls block."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,41 +12,43 @@ from kvtools.backup.catalog import Catalog, Point, Window
 from kvtools.backup.cut import Cut
 from kvtools.backup.digests import Digests, digests_of
 from kvtools.backup.restoring import replay_of
+from kvtools.backup.unproven import Reason, Unproven, is_unchecked
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.stores import WrongKeyError
 
 __all__ = ["check_history"]
 
 
-def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> list[tuple[int, int]]:
+def check_history(archive: Archive, catalog: Catalog, scratch: Path | None) -> list[Unproven]:
     """Check that the changes fit their snapshot, and lead to the keys of the next one.
 
-    Return the first and the last of each run of revisions that neither a snapshot nor a writer has proven.
+    Return the revisions that neither a snapshot nor a writer has proven.  The caller must compare the newest
+    window with its last hash.
     """
     if len(catalog.history_ids) > 1:
         raise _joined(archive, " and ".join(f"{each:016x}" for each in sorted(catalog.history_ids)))
-    later_revision, later_digest, unproven = None, None, []
+    later, later_digest, unproven = None, None, []
     for window in catalog.windows() if catalog.segments else ():
-        revision = min(window.last_revision, later_revision or window.last_revision)
-        # A writer that makes a claim has compared the cluster with the changes since the last snapshot.
-        deciding = window.segments[:1] if revision == later_revision else window.segments[-1:]
-        is_unclaimed = any(each.number <= catalog.unclaimed for each in deciding)
-        has_next = revision == later_revision and later_digest is not None
-        found = _check_window(archive, window, revision, scratch, is_unproven=is_unclaimed and not has_next)
-        if found and has_next:
-            if later_digest != found.result:
-                raise _joined(archive, f"the changes up to revision {revision} don't lead to its snapshot")
-        elif is_unclaimed and revision > window.snapshot.revision:
-            unproven.append((window.snapshot.revision + 1, revision))
-        later_revision, later_digest = window.snapshot.revision, found.snapshot if found else None
+        revision = min(window.last_revision, later.revision) if later else window.last_revision
+        has_next = later is not None and revision == later.revision and later_digest is not None
+        is_unproven = not has_next and is_unchecked(catalog, window, later)
+        cut = _PolledCut(archive, window, Point(revision), catalog.unclaimed)
+        found = _check_window(archive, window, cut, scratch, is_unproven=is_unproven)
+        if found and has_next and later_digest != found.result:
+            raise _joined(archive, f"the changes up to revision {revision} don't lead to its snapshot")
+        proven = max(window.snapshot.revision, 0 if later else cut.hashed_revision)
+        if found and is_unproven and proven < revision:
+            reason = Reason.INTERRUPTED if cut.interruptions.any_since(proven) else Reason.UNCHECKED
+            unproven.append(Unproven(proven + 1, revision, reason))
+        later, later_digest = window.snapshot, found.snapshot if found else None
     return unproven[::-1]
 
 
 class _PolledCut(Cut):
-    """Remembers the revision and the auth revision of the last users, and counts polls."""
+    """Remembers the last hash and the last users, and counts polls."""
 
     _users, _polls = (0, 0), 0
-    polls_since_leases = 0
+    polls_since_leases = hashed_revision = 0
 
     def changes(self) -> Iterator[Change]:
         for change in super().changes():
@@ -70,13 +69,13 @@ class _PolledCut(Cut):
 
 
 def _check_window(
-    archive: Archive, window: Window, revision: int, scratch: Path | None, *, is_unproven: bool
+    archive: Archive, window: Window, cut: _PolledCut, scratch: Path | None, *, is_unproven: bool
 ) -> Digests | None:
     """Return None if the window has a former key, or retention has just deleted it."""
-    cut = _PolledCut(archive, window, Point(revision), 0)
     try:
         with replay_of(archive, window, cut, scratch) as replay:
             found = digests_of(replay, window)
+            cut.hashed_revision = replay.hash.revision if replay.hash else 0
     except SnapshotError as error:
         raise BackupError(str(error)) from error
     except DamagedFileError as error:
@@ -87,7 +86,7 @@ def _check_window(
         raise _joined(archive, f"revision {found.misfit} doesn't fit the keys before it")
     # A standby tells its source's leases, which end a moment before it deletes their keys.
     if is_unproven and found.has_orphans and cut.polls_since_leases > 1:
-        raise _joined(archive, f"revision {revision} has keys whose lease has ended")
+        raise _joined(archive, f"revision {replay.revision} has keys whose lease has ended")
     if is_unproven and (back := cut.went_back_at(replay)) > window.snapshot.revision:
         raise _joined(archive, f"the auth revision goes back at revision {back}")
     return found

@@ -7,9 +7,21 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Final, NamedTuple, overload
 
-__all__ = ["FORMAT_VERSION", "Segment", "Segments", "Snapshot", "digest_in", "folder_of", "parse_snapshot"]
+__all__ = [
+    "FORMAT_VERSION",
+    "GENERATIONS_MARKER",
+    "Segment",
+    "Segments",
+    "Snapshot",
+    "digest_in",
+    "folder_of",
+    "parse_snapshot",
+]
 
 FORMAT_VERSION: Final = 1
+#: Version 0.2.0 sees only the first generation, and would restore its end as the latest state.  It takes this
+#: file for one of a later format, and refuses the archive.
+GENERATIONS_MARKER: Final = "v2-0000000000000000/snapshots/see-the-later-generations"
 
 _SNAPSHOT: Final = re.compile(
     r"[^/]+/snapshots/(\d{19})-(\d{12})-(\d{12})-(\d{13})(?:-[0-9a-f]{32}\.json|\.snapshot\.zst(?:\.age)?)",

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from kvtools.backup.names import folder_of
 
-__all__ = ["Claim", "Damage", "Hole", "Note", "Origin", "UsersHole", "name_of", "parse_note"]
+__all__ = ["Claim", "Damage", "Hole", "Keys", "Note", "Origin", "UsersHole", "name_of", "parse_note"]
 
 
 class Claim(NamedTuple):
@@ -54,7 +54,14 @@ class Damage(NamedTuple):
     digest: int
 
 
-Note = Claim | Origin | Hole | Damage
+class Keys(NamedTuple):
+    """The digest of all keys at a revision, for a writer that can't read the archive."""
+
+    revision: int
+    digest: int
+
+
+Note = Claim | Origin | Hole | Damage | Keys
 
 #: How each kind's names begin, and whether each field is decimal or hexadecimal.
 _FORMS: Final[dict[type[Note], tuple[str, str]]] = {
@@ -63,6 +70,7 @@ _FORMS: Final[dict[type[Note], tuple[str, str]]] = {
     Hole: ("notes/hole", "ddddd"),
     UsersHole: ("notes/users", "ddddd"),
     Damage: ("notes/damage", "x"),
+    Keys: ("notes/keys", "dx"),
 }
 
 

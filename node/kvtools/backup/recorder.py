@@ -19,13 +19,15 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Segment
 from kvtools.backup.claims import Guard, SupersededError, take_over
 from kvtools.backup.clock import is_ahead
+from kvtools.backup.digests import advance
 from kvtools.backup.generations import Witness, join
 from kvtools.backup.jobs import retry
-from kvtools.backup.notes import Claim, Origin
+from kvtools.backup.notes import Claim, Keys, Origin
 from kvtools.backup.segments import SegmentWriter
 from kvtools.backup.snapshots import ask_hash
 from kvtools.backup.status import FAILURES, Settings, Status
 from kvtools.backup.timing import Timekeeper
+from kvtools.changes.continuity import digest_at, history_of
 from kvtools.changes.errors import BackupError, ForeignArchiveError
 from kvtools.changes.prefer_follower import spare_leader
 from kvtools.changes.reader import ChangeReader, current
@@ -59,6 +61,8 @@ class Recorder:
         #: It outlives its connection, because its changes may be all that is left of them.
         self._writer: SegmentWriter | None = None
         self._hash: Hash | None = None
+        #: The digest of the keys at the writer's end, if nothing else will prove the next connection.
+        self._keys: Keys | None = None
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -92,6 +96,8 @@ class Recorder:
             await self._stand_by(catalog)
             return
         writer = self._writer = await self._open(client, catalog)
+        if self._status.unproven:
+            await self._status.refresh(self._archive)  # the claim has proven the archive's end
         if (newest := next(catalog.windows(), None)) is None or newest.problem:
             self._needs_snapshot.set()
         self.is_recording.set()
@@ -150,15 +156,26 @@ class Recorder:
         poll_s = self._settings.interval_s
         reader = ChangeReader(client, writer.cluster_id, writer.open.last, poll_s=poll_s)
         timekeeper = Timekeeper(client, self._status.clock, writer.open, auth_revision, poll_s)
-        async with aclosing(reader.changes()) as changes:
+        keys = self._keys = await self._digest_if_needed(client, writer.open.last)
+        keeps_digest = keys is not None
+        async with aclosing(reader.changes(prev_kv=keeps_digest)) as changes:
             async for seen in changes:
                 change, holes = await timekeeper.timed(seen)
+                if keeps_digest:
+                    keys, change = advance(keys, change)
                 await writer.add(change, holes)
+                self._keys = keys
                 if change.kind is Kind.PROGRESS:
                     self._status.note_success("watch")
                     found, self._hash = self._hash, None
                     if found is not None:
                         await writer.add(change._replace(kind=Kind.HASH, data=found.encode()))
+
+    async def _digest_if_needed(self, client: Client, revision: int) -> Keys | None:
+        if self._archive.can_read or await history_of(client):
+            return None
+        digest = await digest_at(client, revision)
+        return None if digest is None else Keys(revision, digest)
 
     async def _upload(self, writer: SegmentWriter) -> None:
         while self._status.generation == self._generation:
@@ -170,9 +187,15 @@ class Recorder:
         if self._writer is not None:
             self._writer.finish()
             with suppress(SupersededError):
-                await retry(self._status, "upload", partial(self._flush, self._writer))
+                await retry(self._status, "upload", partial(self._close, self._writer))
             self._status.note_success("upload")
-            self._writer = None
+            self._writer = self._keys = None
+
+    async def _close(self, writer: SegmentWriter) -> None:
+        await self._flush(writer)
+        if self._keys is not None:
+            files = self._archive.generation(self._generation)
+            await in_thread(partial(files.put_note, writer.cluster_id, self._keys))
 
     async def _flush(self, writer: SegmentWriter) -> None:
         status, former = self._status, writer.stored

@@ -19,7 +19,7 @@ from kvnode.storage.errors import SnapshotError
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Point, Window, time_text
 from kvtools.backup.cut import Cut
-from kvtools.backup.doubts import refuse_lost_users, report_inexact_time, settle_users
+from kvtools.backup.doubts import refuse_lost_users, report_inexact_time, report_interruptions, settle_users
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import read_ahead
 from kvtools.offline import SnapshotFileError, restore_snapshot
@@ -138,6 +138,7 @@ def replayed(
                     if damaged or window.lacks_files or cut.has_met_damage:
                         refuse_lost_users(files, catalog, window, point, cut, replay)
                     settle_users(point, cut, replay)
+                    report_interruptions(cut, catalog, window)
                 if point.time_ms is not None and cut.is_just_before_writes(replay):
                     report_inexact_time(point, catalog, replay.revision)
                 result = use(replay, window)

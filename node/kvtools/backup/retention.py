@@ -7,7 +7,7 @@ from itertools import accumulate
 
 from kvtools.backup.catalog import Catalog, Snapshot
 from kvtools.backup.clock import is_ahead
-from kvtools.backup.notes import Claim, Hole, Note, Origin, name_of
+from kvtools.backup.notes import Claim, Hole, Keys, Note, Origin, name_of
 
 __all__ = ["Retention", "files_before"]
 
@@ -47,6 +47,7 @@ def files_before(catalog: Catalog, kept: Snapshot) -> list[str]:
         *[each for each in catalog.notes(Claim) if each.segment < first][:-1],
         *[each for each in catalog.notes(Origin) if each.revision <= kept.revision][:-1],
         *(each for each in catalog.notes(Hole) if each.segment < first),
+        *(each for each in catalog.notes(Keys) if each.revision < kept.revision),
     ]
     return [
         *(each.name for each in (*catalog.snapshots, *catalog.snapshot_data) if each[:2] < kept[:2]),

@@ -13,6 +13,7 @@ from kvtools.backup.catalog import Catalog, Snapshot
 from kvtools.backup.cluster_clock import ClusterClock
 from kvtools.backup.retention import Retention
 from kvtools.backup.schedule import Schedule
+from kvtools.backup.unproven import Unproven, loose_ends
 from kvtools.changes.errors import BackupError
 from kvtools.changes.threads import in_thread
 from kvtools.stores import StoreError
@@ -67,11 +68,19 @@ class Status:
     #: The last error of each job that is failing.
     errors: dict[str, str] = field(default_factory=dict)
     clock: ClusterClock = field(default_factory=ClusterClock)
+    #: The revisions that the last proof could not decrypt.
+    unreadable: list[Unproven] = field(default_factory=list)
+    _loose_ends: list[Unproven] = field(default_factory=list, repr=False)
     _listing: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False, compare=False)
 
     @property
     def generation(self) -> int:
         return self.catalog.generation if self.catalog else 0
+
+    @property
+    def unproven(self) -> list[Unproven]:
+        """The revisions that are offered for a restore, but that no proof covers."""
+        return sorted(self._loose_ends + self.unreadable)
 
     async def refresh(self, archive: Archive) -> Catalog:
         """List the archive again."""
@@ -82,6 +91,8 @@ class Status:
     def show(self, catalog: Catalog) -> None:
         if self.generation not in (0, catalog.generation):
             self.revision = self.stored_ms = self.complete_ms = self.proven_ms = 0
+            self.unreadable = []
+        self._loose_ends = loose_ends(catalog)
         self.catalog, self.snapshot = catalog, max(catalog.snapshots, default=None)
 
     def show_end(self, catalog: Catalog) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog
 from kvtools.backup.status import FAILURES, Settings, Status
+from kvtools.backup.unproven import Reason, Unproven
 from kvtools.backup.verify import prove
 from kvtools.changes.threads import in_thread, wait_for_event
 
@@ -26,6 +27,7 @@ class Upkeep:
         self._archive, self._settings, self._status = archive, settings, status
         #: Set this after each snapshot.
         self.has_new_snapshot = asyncio.Event()
+        self._has_proven = False
 
     async def run_once(self) -> None:
         """Prove the archive if the settings say so, and apply the retention."""
@@ -72,10 +74,19 @@ class Upkeep:
         catalog = await in_thread(self._archive.catalog)
         kept = self._settings.retention.oldest_kept(catalog, self._status.clock.now_ms())
         rest = catalog if kept is None else catalog.since(kept)
-        scratch, proven_ms = self._settings.scratch, self._status.proven_ms
+        # The proofs of version 0.2.0 didn't look for joined histories, so they don't count.
+        has_old_segments = any(each.number <= rest.unclaimed for each in rest.segments[:1])
+        since_ms = None if has_old_segments and not self._has_proven else self._status.proven_ms
+        scratch, runs = self._settings.scratch, list[Unproven]()
         proof = await in_thread(
-            lambda: prove(self._archive, catalog=rest, scratch=scratch, since_ms=proven_ms)
+            lambda: prove(
+                self._archive, catalog=rest, scratch=scratch, since_ms=since_ms, on_unproven=runs.append
+            )
         )
+        for run in runs:
+            logger.warning("%s", run)
+        self._has_proven = True
+        self._status.unreadable = [run for run in runs if run.reason is Reason.OTHER_KEY]
         self._status.proven_ms = self._status.clock.now_ms()
         logger.info("restored revision %d, and its hash is the cluster's", proof.restored_revision)
         return catalog

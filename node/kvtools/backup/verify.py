@@ -3,9 +3,9 @@
 import random
 import shutil
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,10 +21,11 @@ from kvtools.backup.joins import check_history
 from kvtools.backup.names import digest_in
 from kvtools.backup.notes import Damage
 from kvtools.backup.restoring import replayed
+from kvtools.backup.unproven import Reason, Unproven
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import map_ahead
 from kvtools.offline import SnapshotFileError, hash_of
-from kvtools.stores import StoreError
+from kvtools.stores import StoreError, WrongKeyError
 
 __all__ = ["Proof", "prove", "remove_leftovers"]
 
@@ -53,7 +54,7 @@ def prove(
     scratch: Path | None = None,
     on_progress: Progress = None,
     since_ms: int | None = None,
-    on_unproven: Callable[[tuple[int, int]], None] | None = None,
+    on_unproven: Callable[[Unproven], None] | None = None,
 ) -> Proof:
     """Check the files, restore the latest state, and compare it with the cluster's last recorded hash.
 
@@ -62,7 +63,7 @@ def prove(
         scratch: A directory with room for twice the data.
         since_ms: For a routine proof, the time of the last one, or 0.  It reads only a sample of the files
             that are older than that and than the last two snapshots.
-        on_unproven: Gets the first and the last of each run of revisions that may be of another history.
+        on_unproven: Gets each run of revisions that the proof doesn't cover.
     Raises:
         BackupError: The proof has failed.
         StoreError: The store can't be reached.
@@ -113,10 +114,9 @@ def prove(
             f"at revision {proof.hash.revision} the restored data have the hash {value},"
             f" but the cluster had {proof.hash.value}"
         )
-    for first, last in unproven:
-        start = max(first, proof.hash.revision + 1) if first > catalog.snapshots[-1].revision else first
-        if on_unproven is not None and start <= last:
-            on_unproven((start, last))
+    if on_unproven is not None:
+        for run in sorted([*unproven, *_with_other_key(generation, catalog, tries_all=since_ms is None)]):
+            on_unproven(run)
     return proof
 
 
@@ -124,6 +124,25 @@ def remove_leftovers(scratch: Path) -> None:
     """Delete what killed proofs have left in a directory that no other process proves in."""
     for path in scratch.glob(f"{_PREFIX}*"):
         shutil.rmtree(path, ignore_errors=True)
+
+
+def _with_other_key(archive: Archive, catalog: Catalog, *, tries_all: bool) -> Iterator[Unproven]:
+    """A key that was given up has made the oldest files, so a routine proof stops at the first that opens."""
+    for snapshot, later in pairwise(catalog.snapshots):
+        if _lacks_key(archive, snapshot):
+            if snapshot.revision < later.revision:
+                yield Unproven(snapshot.revision, later.revision - 1, Reason.OTHER_KEY)
+        elif not tries_all:
+            return
+
+
+def _lacks_key(archive: Archive, snapshot: Snapshot) -> bool:
+    try:
+        if archive.manifest(snapshot).file.endswith(".age"):
+            next(archive.snapshot(snapshot), None)
+    except DamagedFileError as error:
+        return isinstance(error.__cause__, WrongKeyError)
+    return False
 
 
 def _recent(catalog: Catalog, since_ms: int) -> Catalog:

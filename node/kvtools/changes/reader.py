@@ -108,8 +108,10 @@ class ChangeReader:
         self._wants_whole = True
         self._compact_revision = 0
 
-    async def changes(self) -> AsyncGenerator[Change, None]:
+    async def changes(self, *, prev_kv: bool = False) -> AsyncGenerator[Change, None]:
         """Yield changes without end.  The server holds back what the caller doesn't take.
+
+        With ``prev_kv``, events have their previous pairs, which must not be stored.
 
         Raises:
             CompactedError: The next revision was compacted.
@@ -117,7 +119,9 @@ class ChangeReader:
             BackupError: The server skipped a revision, or belongs to another cluster.
         """
         loop = asyncio.get_running_loop()
-        async with self._client.watch(everything(), start_revision=self._revision + 1) as watcher:
+        async with self._client.watch(
+            everything(), start_revision=self._revision + 1, prev_kv=prev_kv
+        ) as watcher:
             while True:
                 next_poll_s = loop.time() + self._poll_s
                 self.polls += 1

@@ -156,13 +156,21 @@ def list_(archive: "Archive") -> None:
 @backup.command("verify")
 @with_archive
 @GENERATION
+@click.option(
+    "--allow-unproven",
+    is_flag=True,
+    help="Succeed although version 0.2.0 has archived unproven revisions across an interruption.",
+)
 @SCRATCH
-def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None) -> None:
+def verify_(
+    archive: "Archive", generation: int | None, allow_unproven: bool, scratch_dir: Path | None
+) -> None:
     """Check every file at URL, restore the latest state, and compare its hash with the cluster's.
 
     This needs no cluster, because the archive has the cluster's hashes.  It verifies each generation.
     """
     from kvtools.backup.catalog import Point
+    from kvtools.backup.unproven import Reason, Unproven
     from kvtools.backup.verify import prove
     from kvtools.changes.errors import BackupError
 
@@ -170,7 +178,7 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
     lines, unproven, total, has_failed = [], [], 0, False
     for catalog in catalogs:
         label = f"Generation {catalog.generation}: " if catalogs[-1].generation > 1 else ""
-        runs: list[tuple[int, int]] = []
+        runs: list[Unproven] = []
         try:
             with progress("snapshot") as report:
                 files, revision, found = prove(
@@ -187,14 +195,14 @@ def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None
             + ". The archive has no hash of the later revisions"
             * (found.revision < revision)
         )
-        for first, last in runs:
-            unproven.append(
-                {"generation": catalog.generation, "first_revision": first, "last_revision": last}
-            )
-            lines.append(
-                f"{label}Revisions {first} to {last} are unproven: version 0.2.0 archived them, and they may"
-                " be of another history if the cluster was recreated or got older disks"
-            )
+        unproven += [{"generation": catalog.generation, **run._asdict()} for run in runs]
+        lines += [f"{label}{run}" for run in runs]
+    if not allow_unproven and any(run["reason"] is Reason.INTERRUPTED for run in unproven):
+        has_failed = True
+        lines.append(
+            "`kvctl backup run` compares the archive's end with the cluster."
+            " If you know that the cluster was never replaced, add --allow-unproven"
+        )
     if has_failed:
         raise CommandFailedError("\n".join(lines))
     print_result(

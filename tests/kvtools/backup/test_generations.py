@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import threading
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import replace
@@ -14,6 +15,7 @@ from kvnode.storage.keyspace import user_key
 from kvtest.archives import QUICK, archiving, caught_up, until
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.released.checkouts import released_kvnode
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Point
@@ -23,6 +25,7 @@ from kvtools.backup.retention import Retention
 from kvtools.backup.undelete import keys_at
 from kvtools.backup.verify import prove
 from kvtools.changes.errors import BackupError
+from kvtools.stores import Key
 from kvtools.stores.folder import Folder
 
 pytestmark = pytest.mark.slow
@@ -223,3 +226,71 @@ async def test_a_proof_finds_joined_histories(member: MemberProcess, client: Cli
         prove(joined("changes", old, "new/*/changes/*"))
     with pytest.raises(BackupError, match=r"don't lead to its snapshot|has another history"):
         prove(joined("snapshots", old, "old/*/changes/*", f"new/*/snapshots/{3:019}-*"))
+
+
+@pytest.mark.parametrize("member", [{"max-feature-level": "1"}], indirect=True)
+async def test_the_last_release_refuses_an_archive_with_generations(
+    member: MemberProcess, client: Client, archive: Archive, tmp_path: Path
+) -> None:
+    for words in ("a", "x y"):
+        replace_disk(member)
+        put(member, words)
+        await client.get("reconnect")
+        await Archiver(client, archive, Settings()).run_once()
+    restore = [
+        *released_kvnode("2184b70", tmp_path)[:-1],
+        "kvclient",
+        "backup",
+        "restore",
+        "--snapshot-file=file",
+    ]
+    whole, second = (
+        subprocess.run([*restore, url], cwd=tmp_path, capture_output=True, text=True)
+        for url in ("archive", "archive/generation-2")
+    )
+    assert (whole.returncode, "needs a newer kvctl" in whole.stderr) == (1, True)
+    assert "Restored revision 3" in second.stdout
+    assert keys(archive, generation=1) == "a"
+
+
+@pytest.mark.parametrize("member", [{"max-feature-level": "1"}], indirect=True)
+async def test_a_public_key_is_enough_to_prove_a_history(
+    member: MemberProcess, client: Client, tmp_path: Path
+) -> None:
+    key, store = Key.generate(), Folder(tmp_path / "archive")
+    (tmp_path / "public").write_text(str(key.recipients[0]))
+    blind = Archive(store, Key.load(tmp_path / "public"))
+    put(member, "a b")
+    async with archiving(client, blind) as archiver:
+        await caught_up(archiver)
+        put(member, "a c")
+        revision = (await client.delete("b")).header.revision
+        await caught_up(archiver)
+        await client.compact(revision)
+        copy = copy_disk(member)
+        member.restart()
+        put(member, "lost same")
+        await caught_up(archiver)
+    async with archiving(client, blind) as archiver:
+        await caught_up(archiver)
+        assert archiver.status.generation == 1
+        replace_disk(member, copy)
+        put(member, "new same")
+        await caught_up(archiver)
+    assert [keys(Archive(store, key), generation=each) for each in (1, 2)] == [
+        "a c lost same",
+        "a c new same",
+    ]
+
+
+@pytest.mark.parametrize("member", [{}], indirect=True)
+async def test_a_proof_names_the_revisions_whose_key_is_gone(
+    member: MemberProcess, client: Client, tmp_path: Path
+) -> None:
+    for expected in ([], [(3, 4, "OtherKey")]):
+        put(member, "a b")
+        archiver = Archiver(
+            client, Archive(Folder(tmp_path / "archive"), Key.generate()), Settings(proves=True)
+        )
+        await archiver.run_once()
+        assert archiver.status.unproven == expected

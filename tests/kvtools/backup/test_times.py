@@ -174,19 +174,24 @@ async def test_a_deleted_user_comes_back_only_on_request(client: Client, archive
     assert not has_user(archive, Point(last), "gone")
 
 
-async def test_a_restore_says_that_no_poll_follows_its_last_write(
-    client: Client, archive: Archive, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("ends_with_poll", [False, True])
+async def test_a_restore_says_that_the_first_users_may_be_missing(
+    archive: Archive, tmp_path: Path, caplog: pytest.LogCaptureFixture, ends_with_poll: bool
 ) -> None:
-    await client.auth.add_user("somebody", None)
-    await catch_up(client, archive)
-    polled = restored(archive, Point())
-    assert "last read" not in caplog.text
-    catalog, revision = archive.catalog(), await put(client)
+    with ClusterProcesses(tmp_path) as cluster:
+        async with Client(cluster.endpoints, timeout_s=60) as client:
+            await catch_up(client, archive)
+            await client.auth.add_user("first", None)
+            events = await events_at(client, await put(client))
+    assert (restored(archive, Point()), "last read" in caplog.text) == (1, False)
+    catalog = archive.catalog()
     writer = SegmentWriter(archive, catalog.cluster_id, catalog.last_segment)
-    await writer.add(Change(Kind.EVENTS, revision, now_ms(), await events_at(client, revision)))
+    await writer.add(Change(Kind.EVENTS, 2, now_ms(), events))
+    if ends_with_poll:  # which read the users just before they changed
+        await writer.add(Change(Kind.PROGRESS, 2, now_ms()))
     await writer.flush()
-    assert restored(archive, Point()) == revision
-    assert f"at revision {polled}; later changes are missing" in caplog.text
+    assert not has_user(archive, Point(), "first")
+    assert "after revision 1; any later changes are missing. There were none" in caplog.text
 
 
 async def test_a_restore_from_an_older_snapshot_of_the_revision_warns_of_its_users(

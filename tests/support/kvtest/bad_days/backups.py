@@ -20,13 +20,12 @@ _CONTINUOUS = ("--continuous", "--interval=0.3s", "--hash-interval=1s", "--sched
 class Restored(NamedTuple):
     state: State
     command: Command
+    #: Version 0.2.0 never warns of users.
+    is_of_release: bool
 
     def is_among(self, states: list[State]) -> bool:
-        """Users have no revisions, so a restore may warn that it can't place their changes.
-
-        It doesn't warn if the archive has never seen a user.
-        """
-        is_excused = "users" in self.command.warnings or not self.state.users
+        """Users have no revisions, so a restore may warn that it can't place their changes."""
+        is_excused = "users" in self.command.warnings or (self.is_of_release and not self.state.users)
         return self.state in states or (is_excused and self.has_keys_of(states))
 
     def has_keys_of(self, states: list[State]) -> bool:
@@ -43,6 +42,7 @@ class Backups:
         self.archiver = Supervisor(lambda: stage.start(self._url, "backup", "run", self.folder, *_CONTINUOUS))
         self._trial = Server(stage, "trial")
         self._cluster_id = 0
+        self._was_released = stage.checkout is not None
         #: What the archive offered at the last check.
         self._offered: set[Data] = set()
         #: Whether retention has had the right to delete some of that.
@@ -126,7 +126,12 @@ class Backups:
             self._check_nothing_lost(self._check_windows(windows))
         if not windows:
             return
-        self._kvctl("verify", rule="must-verify")
+        # Only the files of a released archiver can be unproven.
+        self._kvctl(
+            "verify",
+            *["--allow-unproven"] * (self._was_released and not self._stage.checkout),
+            rule="must-verify",
+        )
         if windows[-1].get("generation", 1) > 1:
             self._restore()
         first_s, last_s = map(
@@ -188,7 +193,7 @@ class Backups:
             point += ("--allow-earlier-users",)
         if not (done := self._kvctl("restore", *point, *self._trial.identity, rule=rule)).succeeded:
             return None
-        found = Restored(self._read_trial(), done)
+        found = Restored(self._read_trial(), done, self._stage.checkout is not None)
         if self._stage.check("restore-is-true", found.has_keys_of(self._truth.states), found):
             self._stage.check("users-are-true", found.is_among(self._truth.states), found)
         return found
