@@ -5,7 +5,6 @@ After a reconnect, the same address may belong to a cluster that was restored or
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from copy import copy
 from typing import Any, TypeVar
 
 from grpc import ChannelConnectivity, aio
@@ -33,14 +32,10 @@ async def pinned(client: C) -> AsyncIterator[C]:
     shared = client._connections
     async with AsyncExitStack() as stack:
         _, endpoint = await shared.channel(stack)
-    own, one = _OneConnection(shared, endpoint), copy(client)
-    one._connections = own
-    for name, calls in vars(client).items():
-        if getattr(calls, "_connections", None) is shared:  # `lease`, `auth` and the like
-            setattr(one, name, type(calls)(own))
+    own = _OneConnection(shared, endpoint)
     try:
         await own.only.connect()
-        yield one
+        yield client._with_connections(own)
     finally:
         if not own.only.has_connected:
             shared.avoid(endpoint)

@@ -10,6 +10,7 @@ import hashlib
 import logging
 import os
 import shutil
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +31,10 @@ _STAGE: Final = "importing"
 _DATABASE: Final = "member/snap/db"
 #: Covers bbolt's two meta pages, one of which each transaction changes.
 _HEAD_BYTES: Final = 128 << 10
+#: The buckets that are the same on all members.
+_CONTENT: Final = frozenset({b"auth", b"authRoles", b"authUsers", b"key", b"lease"})
+#: The note gets this modification time, 2000-01-01.  If it has another, a copy has reset all files' times.
+_NOTE_TIME_S: Final = 946_684_800
 
 
 class UsedByEtcdError(Exception):
@@ -38,10 +43,16 @@ class UsedByEtcdError(Exception):
 
 class _RestoredDatabase(EtcdSnapshot):
     def sha256(self) -> str:
-        """Hash the records: the new IDs follow from this, and the pages differ from member to member."""
-        digest = hashlib.sha256()
-        for key, value in self.records():
-            digest.update(b"%d %d %b%b" % (len(key), len(value), key, value))
+        """Hash the content: the new IDs follow from this, and the pages differ from member to member.
+
+        The IDs are needed before the first record is loaded.  So this takes the pairs as they are stored, and
+        only `load` decodes and checks them.
+        """
+        digest = hashlib.sha256(b"%d" % self.header.compact_revision)
+        for name in sorted(_CONTENT & self._buckets.keys()):
+            digest.update(name)
+            for leaf in self._file.leaves(self._buckets[name]):
+                digest.update(b"".join(chain.from_iterable(leaf)))
         return digest.hexdigest()
 
     def applied_index(self) -> int:
@@ -84,21 +95,19 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
 
 
 def _write_note(note: Path, database: Path) -> None:
-    """The note gets the database's time, both as its own and in its text."""
-    time_s = int(database.stat().st_mtime)
     write_file(note, _NOTE_TEXT + _head_line(database) + _time_line(database))
-    os.utime(note, (time_s, time_s))
+    os.utime(note, (_NOTE_TIME_S, _NOTE_TIME_S))
 
 
 def _is_replaced(database: Path, note: Path) -> bool:
-    """Only the time shows a second restore of the same snapshot.
-
-    If the note has lost its time too, the whole directory was copied, and times say nothing.
-    """
     if not database.exists():
         return False
-    text = note.read_bytes()
-    return _head_line(database) not in text or (_time_line(note) in text and _time_line(database) not in text)
+    noted = note.read_bytes()
+    if _head_line(database) not in noted:
+        return True
+    # A second restore of the same snapshot can give the same bytes, so only the file's time shows it.
+    are_times_kept = note.stat().st_mtime == _NOTE_TIME_S
+    return are_times_kept and _time_line(database) not in noted
 
 
 def _head_line(database: Path) -> bytes:
