@@ -34,7 +34,7 @@ from kvnode.storage.snapshots import MAGIC
 from kvtools.changes.continuity import member_ids
 from kvtools.changes.reader import current
 
-__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_own_fence", "needs_alarm"]
+__all__ = ["FENCED", "HASH_TIMEOUT_S", "Fence", "has_own_fence", "is_claim", "needs_alarm"]
 
 #: How a server with a CORRUPT alarm refuses a write.
 FENCED: Final = "etcdserver: corrupt cluster"
@@ -147,10 +147,10 @@ class Fence:
         return self._owner in self._raised and self._claim in await self._best_claims()
 
     async def _claims(self) -> set[int]:
-        return {lease.ID for lease in (await self._source.lease.list()).leases if lease.ID >> 32 == _CLAIM}
+        return {lease.ID for lease in (await self._source.lease.list()).leases if is_claim(lease.ID)}
 
     async def _alarm_claims(self) -> set[int]:
-        return {one.memberID for one in await self._alarms(AlarmType.NOSPACE) if one.memberID >> 32 == _CLAIM}
+        return {one.memberID for one in await self._alarms(AlarmType.NOSPACE) if is_claim(one.memberID)}
 
     async def _best_claims(self) -> set[int]:
         """Of several claims by alarm, one at most was ever alone, and only its switch is in ``raised``."""
@@ -200,6 +200,11 @@ class Fence:
                 raise
             return True
         return False
+
+
+def is_claim(number: int) -> bool:
+    """Whether this ID of a lease or an alarm is a switch's claim."""
+    return number >> 32 == _CLAIM
 
 
 async def needs_alarm(source: Client) -> bool:

@@ -13,6 +13,7 @@ from kvclient.follow.errors import FollowError
 
 from kvtools.changes.continuity import auth_revision_of
 from kvtools.changes.reader import current
+from kvtools.migrate.fence import is_claim
 
 __all__ = ["find_stragglers", "renewal_period_s"]
 
@@ -71,7 +72,7 @@ async def find_stragglers(source: Client, duration_s: float) -> str:
 
 async def _lives(source: Client) -> dict[int, _Life]:
     loop, lives = asyncio.get_running_loop(), {}
-    ids = [lease.ID for lease in (await source.lease.list()).leases]
+    ids = [lease.ID for lease in (await source.lease.list()).leases if not is_claim(lease.ID)]
     for start in range(0, len(ids), _PARALLEL_CALLS):
         asked_s = loop.time()
         for lease in await asyncio.gather(

@@ -26,6 +26,8 @@ class ArchiverReport:
     """Start and end of each time in the window that can't be restored, although changes are archived."""
     due_ms: int = 0
     proven_ms: int = 0
+    unproven: list[tuple[int, int, str]] = field(default_factory=list)
+    """The first and the last of each run of revisions that no proof covers, and the reason."""
     lag_ms: int = 0
     """The age of the oldest change that the archive may lack, if changes are archived."""
     request: str = ""

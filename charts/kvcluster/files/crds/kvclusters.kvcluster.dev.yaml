@@ -1969,6 +1969,19 @@ spec:
                       type: string
                       format: date-time
                       description: When a proof last succeeded.
+                    unproven:
+                      type: array
+                      description: The last ten runs of revisions that no proof covers.
+                      items:
+                        type: object
+                        properties:
+                          firstRevision: {type: integer, format: int64, description: The run's first revision.}
+                          lastRevision: {type: integer, format: int64, description: The run's last revision.}
+                          reason:
+                            type: string
+                            description: >-
+                              Unchecked if version 0.2.0 has archived them and they lead to no snapshot, or OtherKey if the
+                              archiver's keys don't open them.
                     proofError:
                       type: string
                       description: Why the proof after that has failed.
