@@ -21,6 +21,7 @@ from kvtest.helm import CHARTS, needs_helm, one, template
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import lose_node, settled, turns
+from kvtest.operator.site import Site
 from kvtest.operator.world import World
 from kvtest.prometheus import needs_prometheus
 
@@ -121,6 +122,13 @@ FAULTS = {
     "KVClusterNoLeader": members("etcd_server_has_leader", "0"),
     "KVClusterDegraded": {**condition("Degraded", "True", "1"), **condition("Ready", "True", "0")},
     "KVClusterNotReady": condition("Ready", "True", "0"),
+    "KVClusterNotRedundant": {**condition("Redundant", "False", "1"), **operator("cluster_voters", "3")},
+    "KVClusterNotZoneRedundant": {
+        **condition("ZoneRedundant", "False", "1"),
+        **condition("Redundant", "True", "1"),
+        **operator("cluster_zones", "2"),
+    },
+    "KVClusterNotChecked": operator("cluster_checked_seconds", "-421"),
     "KVClusterUpgradeStuck": condition("Upgraded", "False", "1"),
     "KVClusterLeaderChanges": members("etcd_server_leader_changes_seen_total", "0+6x70"),
     "KVClusterRequestsFailing": handled("etcdserverpb.KV", "Unavailable", "0+60x70"),
@@ -138,7 +146,7 @@ FAULTS = {
     "KVClusterReadersNotReady": condition("ReadersReady", "False", "1"),
     "KVClusterBackupFailing": condition("BackupReady", "False", "1"),
     "KVClusterBackupMissing": operator("cluster_backup_next_seconds", "-3601"),
-    "KVClusterBackupLagging": operator("cluster_backup_lag_seconds", "901+60x70"),
+    "KVClusterBackupLagging": operator("cluster_backup_lag_seconds", "301+60x70"),
     "KVClusterStandbyLagging": members("kvnode_follow_lag_seconds", "31+60x70"),
     "KVClusterMetricsMissing": first("up", "0"),
     "KVOperatorDown": operator("is_leader", None, ""),
@@ -181,13 +189,16 @@ CASES = {
         {**FAULTS["KVClusterStandbyLagging"], **first("kvnode_follow_lag_seconds", "31+60x19 5 65 125")},
         "KVClusterStandbyLagging",
     ),
+    "one member": Case({**FAULTS["KVClusterNotRedundant"], **operator("cluster_voters", "1")}),
+    "one zone": Case({**FAULTS["KVClusterNotZoneRedundant"], **operator("cluster_zones", "1")}),
     "a snapshot takes long": Case(operator("cluster_backup_next_seconds", "0"), minute=65),
-    "the backups of a paused cluster look old": Case(
+    "the backups of a paused cluster are old": Case(
         {
             **FAULTS["KVClusterBackupMissing"],
             **FAULTS["KVClusterBackupLagging"],
             **condition("Paused", "True", "1"),
         },
+        "KVClusterBackupLagging",
         minute=65,
     ),
     "watches and locks end with errors": Case(
@@ -260,6 +271,10 @@ async def cases_of_the_operator() -> dict[str, Case]:
     world.follower.state = replace(world.follower.state, stage=Stage.FILLING)
     await turns(world, 2)
     cases["a fill never ends"] = Case(reported(world), "KVClusterNotReady", 65)
+
+    world = Site(1, zones={"node-1": "a", "node-2": "a", "node-3": "b"})
+    await world.settle()
+    cases["two zones"] = Case(reported(world), "KVClusterNotZoneRedundant")
 
     world = await settled()
     lose_node(world, "demo-2")

@@ -41,6 +41,33 @@ groups:
         annotations:
           summary: A cluster is not as specified.
           description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} has not been Ready for an hour."
+      # Other alerts cover a cluster that is not Ready. One member, or one zone, is taken for a choice.
+      - alert: KVClusterNotRedundant
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Redundant", status="False"}[2m])) == 1
+          and
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Ready", status="True"}[2m])) == 1
+          and
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_voters{job="kvoperator"}[2m])) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A cluster depends on one node.
+          description: "A majority of the voters of {{ $labels.namespace }}/{{ $labels.kvcluster }} runs on one node."
+      - alert: KVClusterNotZoneRedundant
+        expr: |-
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="ZoneRedundant", status="False"}[2m])) == 1
+          and
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Redundant", status="True"}[2m])) == 1
+          and
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Ready", status="True"}[2m])) == 1
+          and
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_zones{job="kvoperator"}[2m])) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A cluster depends on one zone.
+          description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} spans several zones, but one has a majority of its voters."
       - alert: KVClusterUpgradeStuck
         expr: |-
           max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Upgraded", status="False"}[2m])) == 1
@@ -178,7 +205,7 @@ groups:
           summary: A certificate expires soon.
           description: "A certificate or authority of {{ $labels.namespace }}/{{ $labels.kvcluster }} was not renewed in time."
 
-  # The operator doesn't look at the backups of a paused cluster, so their series are out of date.
+  # A paused cluster may get no archiver. But it takes writes, so a lag still counts.
   - name: kvcluster.backups
     rules:
       - alert: KVClusterBackupFailing
@@ -208,10 +235,10 @@ groups:
           description: "A snapshot of {{ $labels.namespace }}/{{ $labels.kvcluster }} is two hours late, or there is none at all."
       - alert: KVClusterBackupLagging
         expr: |-
-          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_backup_lag_seconds{job="kvoperator"}[2m])) > 900
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_backup_lag_seconds{job="kvoperator"}[2m])) > 300
           unless
-          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition=~"Hibernated|Paused", status="True"}[2m])) == 1
-        for: 15m
+          max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Hibernated", status="True"}[2m])) == 1
+        for: 5m
         labels: {severity: critical}
         annotations:
           summary: A continuous backup is far behind.
@@ -239,6 +266,13 @@ groups:
         annotations:
           summary: Prometheus can't read the metrics of members.
           description: "Ready members of {{ $labels.namespace }}/{{ $labels.kvcluster }} are not scraped, so their alerts can't fire."
+      - alert: KVClusterNotChecked
+        expr: time() - max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_checked_seconds{job="kvoperator"}[2m])) > 420
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A cluster's status is out of date.
+          description: "The operator last checked {{ $labels.namespace }}/{{ $labels.kvcluster }} {{ $value | humanizeDuration }} ago."
       - alert: KVOperatorDown
         expr: absent(kvoperator_is_leader{job="kvoperator"} == 1)
         for: 5m

@@ -74,6 +74,18 @@ class Metrics:
             labels,
             registry=self.registry,
         )
+        self._zones = Gauge(
+            "kvoperator_cluster_zones",
+            "Zones with a healthy voter; 0 if unknown.",
+            labels,
+            registry=self.registry,
+        )
+        self._checked = Gauge(
+            "kvoperator_cluster_checked_seconds",
+            "When the operator last checked the cluster, in seconds since the epoch.",
+            labels,
+            registry=self.registry,
+        )
         self._expiry = Gauge(
             "kvoperator_cluster_certificate_expiry_seconds",
             "When a Secret's certificate, or an authority above it, expires, in seconds since the epoch.",
@@ -103,6 +115,9 @@ class Metrics:
                 gauge.remove_by_labels({"namespace": namespace, "name": name})
             else:
                 gauge.labels(namespace, name).set(value)
+        self._zones.labels(namespace, name).set(status.voter_zones or 0)
+        if status.checked_s is not None:
+            self._checked.labels(namespace, name).set(status.checked_s)
         operation = status.operation
         self._operation.labels(namespace, name).set(operation.started_s if operation is not None else 0)
         self._show_conditions(namespace, name, {one.type: one.status for one in status.conditions})
@@ -126,6 +141,8 @@ class Metrics:
             self._learners,
             self._wanted,
             self._ready,
+            self._zones,
+            self._checked,
             self._operation,
             self._condition,
             self._expiry,
