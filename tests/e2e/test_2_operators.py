@@ -1,12 +1,14 @@
-"""Of two operators only one acts, and without a change they write nothing."""
+"""Of two operators only one acts, and without a change they only confirm the status now and then."""
 
 import json
 import time
 from collections.abc import Callable
 
 import pytest
+from kvoperator.model.risk import CONFIRM_S
+from kvoperator.model.status import from_timestamp
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.kubernetes import JsonObject, eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.effort import IS_THOROUGH, effort
@@ -64,17 +66,25 @@ def _assert_no_writes(cluster: Cluster, act: Callable[[], None], seconds: int) -
     Such an attempt proves nothing, and is repeated.
     """
     for _ in range(ATTEMPTS):
-        term, before = _term(cluster), _versions(cluster)
+        status, term, before = cluster.resource()["status"], _term(cluster), _versions(cluster)
         act()
         events = _watch(cluster, seconds)
         written = dict(before.items() ^ _versions(cluster).items())
         if not written and not events:
+            return
+        is_one_write = written.keys() == {f"KVCluster/{cluster.name}"} and len(events.splitlines()) <= 1
+        if is_one_write and _is_confirmation(status, cluster.resource()["status"]):
             return
         what = f"an election explains the writes to {sorted(written)}: {events}"
         eventually(what, lambda: _term(cluster) > term, 30)  # noqa: B023 - called at once
         cluster.wait_settled(3, 120)
         _wait_at_rest(cluster)
     pytest.fail(f"the members held an election in each of {ATTEMPTS} attempts")
+
+
+def _is_confirmation(before: JsonObject, after: JsonObject) -> bool:
+    age_s = from_timestamp(after["checkTime"]) - from_timestamp(before["checkTime"])
+    return age_s >= CONFIRM_S and after == before | {"checkTime": after["checkTime"]}
 
 
 def _wait_at_rest(cluster: Cluster) -> None:
@@ -108,4 +118,5 @@ def _watch(cluster: Cluster, seconds: int) -> str:
     # The version of the object itself may be too old for a watch.
     version = json.loads(cluster.kubernetes.kubectl("get", "--raw", path))["metadata"]["resourceVersion"]
     path += f"?watch=1&resourceVersion={version}&timeoutSeconds={seconds}"
+    path += f"&fieldSelector=metadata.name={cluster.name}"
     return cluster.kubernetes.kubectl("get", "--raw", path, timeout_s=seconds + 30)

@@ -1,7 +1,7 @@
 """An upgrade of the chart limits the operator to one namespace, without cluster-wide permissions."""
 
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import Kubernetes
+from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 
@@ -14,6 +14,9 @@ def test_an_operator_can_be_limited_to_one_namespace(
         small.create(replicas=1, storage={"size": "1Gi"})
         small.wait_available(120)
     small.wait_settled(1, 90)
+    row = ("get", "kvcluster", "small", "--no-headers")
+    shown = {"SingleNode", "Nothing", "All"}
+    eventually("kubectl get shows the risks", lambda: shown <= set(workload.kubectl(*row).split()), 60)
     uid = small.pods()["small-0"]["metadata"]["uid"]
 
     with timeline.step("helm upgrade to one namespace"):

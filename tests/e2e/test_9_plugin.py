@@ -104,6 +104,9 @@ def test_status_fits_on_one_screen(kv: Plugin, vault: Cluster):
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 80
     assert "vault serves" in lines[0]
+    assert "At risk    all writes, if its volumes are lost" in lines
+    assert any(line.startswith("Survives   the loss of any one node") for line in lines)
+    assert any(line.endswith("; the operator runs") for line in lines)
     assert lines[1].endswith("TLS, authentication")
     assert any(re.match(r"server +vault-server-tls +in \d+ ", line) for line in lines)
 

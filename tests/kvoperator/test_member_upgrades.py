@@ -144,6 +144,29 @@ async def test_an_upgrade_can_mend_an_image_that_new_members_cannot_pull() -> No
     assert versions(world) == ["2"] * 5
 
 
+@pytest.mark.parametrize("correction", [CRASHING_VERSION, "1", "2"])
+async def test_a_broken_image_is_not_the_old_one_after_the_status_was_lost(correction: str) -> None:
+    world = await settled()
+    world.change_spec({"version": CRASHING_VERSION})
+    await turns(world, 8)
+    assert CRASHING_VERSION in versions(world)
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"].pop("upgrade"))
+    world.change_spec({"version": correction})
+    await turns(world, 2)
+    assert correction == "1" or world.status()["upgrade"]["fromImage"] == "node:1"
+    await turns(world, 25, seconds=10)
+    assert versions(world) == ["2" if correction == "2" else "1"] * 3
+
+
+async def test_a_learner_does_not_keep_a_broken_image_that_a_rollback_has_given_it() -> None:
+    world = await settled(1)
+    old = {"fromImage": f"node:{CRASHING_VERSION}", "toImage": "node:1", "phase": "RolledBack"}
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"].update(upgrade=old))
+    world.set_replicas(3)
+    await world.settle(100)
+    assert versions(world) == ["1"] * 3
+
+
 async def test_a_restored_status_does_not_bring_the_old_version_back() -> None:
     world = await settled()
     world.change_spec({"version": "2"})

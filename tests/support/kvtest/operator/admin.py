@@ -2,7 +2,8 @@
 
 The administrator scales, edits, labels, deletes and recreates every object that the operator made or reads,
 and changes members with etcdctl. The only forbidden act is to destroy more data by hand than the cluster can
-lose. `operator_world` checks how the operator reacts.
+lose. The world checks how the operator reacts, and that its status is true. Each day has its own features
+and nodes, and ends with a disaster.
 
 ``python -m kvtest.operator.admin --seeds 1000`` runs 1000 seeds.
 """
@@ -10,6 +11,7 @@ lose. `operator_world` checks how the operator reacts.
 import argparse
 import asyncio
 import logging
+import random
 import re
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
@@ -33,8 +35,10 @@ from kvoperator.clients.kube import (
 from kvoperator.model import auth, names
 from kvtest.operator.accounts import Accounts, add_user, set_secret, unmet_promise
 from kvtest.operator.archiver import BACKUP, POD
+from kvtest.operator.drills import DRILLS
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOW, FOLLOWER
+from kvtest.operator.site import THREE_ZONES, Site
 from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
@@ -44,6 +48,20 @@ _OBJECTS: Final = (DISRUPTION_BUDGETS, NETWORK_POLICIES, SERVICE_ACCOUNTS, SERVI
 _ADVICE: Final = "follow the advice"
 _PATIENCE: Final = (10, 20, 40, 80, 150, 150, 150, 150)
 """Passes that a user waits before each attempt to follow the status' advice."""
+_FEATURES: Final = {
+    "auth": {"managed": True},
+    "backup": BACKUP,
+    "follow": FOLLOW,
+    "readers": 2,
+    "tls": {"managed": True},
+}
+_ZONES: Final = (
+    THREE_ZONES,
+    {f"node-{n}": "abc"[n % 3] for n in range(6)},
+    {**THREE_ZONES, "node-3": "a"},
+    dict.fromkeys(THREE_ZONES, ""),
+    {"node-1": "a", "node-2": "a"},
+)
 
 
 class Administrator:
@@ -419,6 +437,21 @@ class Administrator:
         # Only the simulated controllers know the readers' pods.
         return self.world.readers.disturb(self.world) if type(self.world.kube) is FakeKube else ""
 
+    # -- outages ---------------------------------------------------------------
+
+    def _switch_off_or_on(self) -> str:
+        world = self.world
+        if not isinstance(world, Site):
+            return ""
+        if world.off_since_s or not (world.has_operator and world.archiver.is_bucket_up):
+            world.switch_all_on()
+            return "switches everything on again"
+        what = self.random.choice([*world.zones, "the operator", "the bucket"])
+        world.has_operator, world.archiver.is_bucket_up = what != "the operator", what != "the bucket"
+        if what in world.zones:
+            world.switch_off(what)
+        return f"switches off {what}"
+
     # -- policies --------------------------------------------------------------
 
     def _forbid(self) -> str:
@@ -461,6 +494,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "change backups": Administrator._change_backups,
     "change following": Administrator._change_following,
     "change readers": Administrator._change_readers,
+    "switch something off or on": Administrator._switch_off_or_on,
     "forbid something": Administrator._forbid,
     _ADVICE: Administrator.follow_advice,
 }
@@ -473,13 +507,10 @@ async def spend_day(seed: int, steps: int = 300) -> None:
     Raises:
         InvariantError: a rule was broken, or the cluster neither recovers nor says how to help it.
     """
-    specs: dict[int, dict[str, Any]] = {
-        0: {"auth": {"managed": True}},
-        1: {"readers": 2},
-        3: {"follow": dict(FOLLOW)},
-    }
-    world = World(seed, replicas=3, spec=specs.get(seed % 4))
-    if seed % 4 == 0:
+    choices = random.Random(f"features {seed}")
+    spec = {name: deepcopy(one) for name, one in _FEATURES.items() if choices.random() < 0.4}
+    world = Site(seed, zones=choices.choice(_ZONES), spec=spec)
+    if "auth" in spec:
         add_user(world, passwordGracePeriodSeconds=20)
     try:
         await _spend_day(world, steps)
@@ -487,7 +518,7 @@ async def spend_day(seed: int, steps: int = 300) -> None:
         raise InvariantError(f"seed {seed}: {error!r}\n" + "\n".join(world.log[-80:])) from error
 
 
-async def _spend_day(world: World, steps: int) -> None:
+async def _spend_day(world: Site, steps: int) -> None:
     if world.random.random() < 0.8:  # otherwise, begin with the new cluster
         await world.settle()
     world.fault_rate = 0.01
@@ -503,6 +534,19 @@ async def _spend_day(world: World, steps: int) -> None:
             world.break_something()
         if world.random.random() < 0.01:
             world.set_replicas(world.random.choice([1, 3, 5]))
+        if world.random.random() < 0.02:
+            administrator.act("switch something off or on")
+    await _come_to_rest(administrator)
+    drill = world.random.choice(DRILLS)
+    world.say(f"drill: {drill.__name__}")
+    await drill(world)
+    await _come_to_rest(administrator)
+
+
+async def _come_to_rest(administrator: Administrator) -> None:
+    """Recover, and check that access, backups, readers and following are as the resources say."""
+    world = administrator.world
+    world.switch_all_on()
     await recover(administrator)
     for _ in range(30):
         problem = unmet_promise(world) or world.archiver.unmet_promise(world)
@@ -512,6 +556,7 @@ async def _spend_day(world: World, steps: int) -> None:
         world.now_s += 5
         world.run_controllers()
         await world.operator_pass()
+        world.check()
     raise InvariantError(problem)
 
 

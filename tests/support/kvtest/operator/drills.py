@@ -1,0 +1,72 @@
+"""Disasters for a settled cluster. The site checks the status meanwhile, and each drill the outcome."""
+
+from collections.abc import Callable
+from typing import Final
+
+from kvoperator.clients.kube import CLAIMS, PODS
+from kvoperator.model import names
+from kvtest.operator.archiver import BACKUP, POD
+from kvtest.operator.follower import FOLLOWER
+from kvtest.operator.mistakes import annotate, scale_stateful_set, the_cluster, turns
+from kvtest.operator.site import Site
+from kvtest.operator.world import NAME, NAMESPACE, InvariantError
+
+__all__ = ["DRILLS", "back_up", "lose_helpers_node", "lose_operator", "lose_quorum", "until"]
+
+
+async def until(world: Site, what: str, holds: Callable[[], object], within_s: int = 150) -> None:
+    for _ in range(within_s // 5):
+        await turns(world, 1, seconds=5)
+        if holds():
+            return
+    raise InvariantError(f"not within {within_s} s: {what}. {world.describe()}")
+
+
+async def back_up(world: Site) -> None:
+    """Write, and wait until the archive has it."""
+    world.change_spec({"backup": the_cluster(world)["spec"].get("backup") or BACKUP})
+    world.commit(10)
+    begun_s = world.now_s
+
+    def is_archived() -> bool:
+        end = world.archiver.end(world)
+        return end and end.time_s > begun_s and world.condition("BackupReady").get("reason") == "BackedUp"
+
+    await until(world, "the writes are archived", is_archived)
+
+
+async def lose_helpers_node(world: Site) -> None:
+    await back_up(world)
+    world.switch_off(node := world.node_of(POD))
+    await until(
+        world, "helpers leave the node", lambda: node not in map(world.node_of, (POD, f"{FOLLOWER}-0"))
+    )
+    if world.truth.serves():
+        await back_up(world)
+
+
+async def lose_operator(world: Site) -> None:
+    world.has_operator = False
+    scale_stateful_set(world, 0)
+    await turns(world, 12, seconds=5)
+
+
+async def lose_quorum(world: Site, survivor: str = "") -> None:
+    """Only one volume is left, on the node that the scheduler likes best."""
+    world.set_replicas(3)
+    await world.settle()
+    survivor = survivor or names.pod_name(NAME, world.random.randrange(3))
+    world.emptiest = world.node_of(survivor)
+    for pod in list(world.kube.all(PODS, NAMESPACE)):
+        if pod["metadata"]["name"] != survivor:
+            world.kube.mark_deleted(CLAIMS, world.claim_of(pod))
+            world.kube.mark_deleted(PODS, pod)
+    await turns(world, 5, seconds=30)
+    annotate(world, names.ANNOTATION_RECOVER_FROM, survivor)
+    await world.settle()
+    for unit, places in (("Node", world.zones), ("Zone", set(world.zones.values()))):
+        if len(places) >= 3 and not world.truth.survives(unit):
+            raise InvariantError(f"a recovery has left a majority in one {unit}")
+
+
+DRILLS: Final = (lose_helpers_node, lose_operator, lose_quorum)

@@ -1,0 +1,201 @@
+"""A simulated world with nodes in zones, local volumes, a bucket, and an operator that can be stopped."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple
+
+from kvoperator.clients.kube import CLUSTERS, PODS, USERS, Manifest, ResourceType, resource_of
+from kvoperator.model.backup_status import ArchiverReport
+from kvoperator.model.status import to_timestamp
+from kvtest.operator.accounts import Accounts
+from kvtest.operator.archiver import POD, SimulatedArchiver
+from kvtest.operator.follower import SimulatedFollower
+from kvtest.operator.truth import Truth
+from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
+
+__all__ = ["THREE_ZONES", "Site"]
+
+THREE_ZONES: Final = {"node-1": "a", "node-2": "b", "node-3": "c"}
+_NODES: Final = ResourceType("v1", "nodes", "Node")
+_NOTICE_S: Final = 40
+"""Kubernetes takes this long to notice that a node is gone."""
+
+
+class End(NamedTuple):
+    """The latest state in an archive."""
+
+    time_s: float
+    revision: int
+
+
+@dataclass(slots=True)
+class _Archiver(SimulatedArchiver):
+    """Its archive grows only while it runs, and reaches the members and the bucket."""
+
+    ends: dict[str, End] = field(default_factory=dict)
+    """By the name of the archive, which is its cluster's ID."""
+    is_bucket_up: bool = True
+
+    def run(self, world: World) -> None:
+        SimulatedArchiver.run(self, world)
+        pod = world.kube.find(PODS, NAMESPACE, POD)
+        runs = pod is not None and pod["status"]["phase"] == "Running" and not self.is_kubelet_gone
+        if runs and self.is_bucket_up and world.has_quorum():
+            self.ends[f"{world.cluster.id:x}"] = End(world.now_s, world.cluster.committed)
+
+    def end(self, world: World) -> End | None:
+        return self.ends.get(f"{world.cluster.id:x}") if world.cluster else None
+
+    def report(self, world: "Site") -> ArchiverReport:
+        found = SimulatedArchiver.report(self, world)
+        if (end := self.end(world)) is None or not found.location:
+            return ArchiverReport()
+        return replace(
+            found,
+            latest_ms=int(1000 * end.time_s),
+            latest_revision=end.revision,
+            lag_ms=int(1000 * (world.now_s - end.time_s)),
+        )
+
+
+class Site(World):
+    """After each step, it checks that the status and the plugin tell the truth."""
+
+    def __init__(self, seed: int, *, zones: Mapping[str, str] = THREE_ZONES, **options: Any) -> None:
+        super().__init__(seed, **options)
+        self.archiver = _Archiver()
+        self.zones = dict(zones)
+        """Each node's zone; empty for a node without the label."""
+        self.emptiest = min(zones)
+        """The node that the scheduler prefers, unless a pod avoids it."""
+        self.off_since_s: dict[str, float] = {}
+        self.has_operator = True
+        self.continued: dict[str, str] = {}
+        """The archive from which each cluster was restored, by its ID."""
+        self.truth = Truth(self)
+        self._volume_nodes: dict[str, str] = {}
+        for node, zone in zones.items():
+            labels = {"topology.kubernetes.io/zone": zone} if zone else {}
+            self.kube.put(_NODES, {"metadata": {"name": node, "namespace": "", "labels": labels}})
+
+    async def operator_pass(self) -> float | None:
+        self.truth.chances += 1
+        return await super().operator_pass() if self.has_operator else None
+
+    def check(self) -> None:
+        super().check()
+        self.truth.check()
+
+    # -- nodes -----------------------------------------------------------------
+
+    def node_of(self, pod: str) -> str:
+        return (self.kube.find(PODS, NAMESPACE, pod) or {"spec": {}})["spec"].get("nodeName", "")
+
+    def switch_off(self, node: str) -> None:
+        self.off_since_s.setdefault(node, self.now_s)
+        for pod in self.kube.all(PODS, NAMESPACE):
+            if pod["spec"].get("nodeName") == node:
+                self._stop(pod["metadata"]["uid"])
+        self._run_helper_nodes()
+
+    def switch_all_on(self) -> None:
+        for helper, pod in self._helpers():
+            if self._is_off(pod):
+                helper.show(self, {"state": {"running": {"startedAt": to_timestamp(self.now_s)}}})
+        self.off_since_s.clear()
+        self.has_operator = self.archiver.is_bucket_up = True
+        self._run_helper_nodes()
+
+    def run_stateful_set(self) -> None:
+        """The scheduler takes the pods in the order of their creation. A volume stays on its first node."""
+        super().run_stateful_set()
+        for pod in list(self.kube.all(PODS, NAMESPACE)):
+            if "nodeName" not in pod["spec"] and (claim := self.claim_of(pod)):
+                taken = [one["spec"].get("nodeName") for one in self.kube.all(PODS, NAMESPACE)]
+                self._bind(pod, self._volume_nodes.setdefault(claim["metadata"]["uid"], self._best(taken)))
+
+    def run_kubelet(self, pod: Manifest) -> None:
+        if self._is_off(pod):
+            self._notice_loss(pod)
+        elif "nodeName" in pod["spec"] or "deletionTimestamp" in pod["metadata"]:
+            super().run_kubelet(pod)
+
+    def run_controllers(self) -> None:
+        self._run_helper_nodes()
+        super().run_controllers()
+
+    def _helpers(self) -> list[tuple[Any, Manifest]]:
+        pods = (self.archiver, self.kube.find(PODS, NAMESPACE, POD)), (self.follower, self.follower.pod(self))
+        return [(helper, pod) for helper, pod in pods if pod is not None]
+
+    def _run_helper_nodes(self) -> None:
+        for _, pod in self._helpers():
+            if "nodeName" not in pod["spec"]:
+                self._bind(pod, self._best([]))
+            elif self._is_off(pod):
+                self._notice_loss(pod)
+        away = [
+            helper for helper, pod in self._helpers() if self._is_off(pod) or "nodeName" not in pod["spec"]
+        ]
+        self.archiver.is_kubelet_gone, self.follower.is_stalled = self.archiver in away, self.follower in away
+        self.archiver.is_reachable = not self.archiver.is_kubelet_gone
+
+    def _best(self, avoided: list[str]) -> str:
+        zones = [self.zones.get(node) for node in avoided]
+
+        def cost(node: str) -> tuple[int, ...]:
+            return (
+                node in self.off_since_s,
+                avoided.count(node),
+                zones.count(self.zones[node]),
+                node != self.emptiest,
+            )
+
+        return min(self.zones, key=cost)
+
+    def _bind(self, pod: Manifest, node: str) -> None:
+        if node not in self.off_since_s:
+            self.kube.update(PODS, pod, lambda one: one["spec"].update(nodeName=node))
+
+    def _is_off(self, pod: Manifest) -> bool:
+        return pod["spec"].get("nodeName") in self.off_since_s
+
+    def _notice_loss(self, pod: Manifest) -> None:
+        noticed_s = self.off_since_s[pod["spec"]["nodeName"]] + _NOTICE_S
+        if self.now_s >= noticed_s:
+            self.kube.update(PODS, pod, lambda one: one["status"].update(conditions=on_lost_node(noticed_s)))
+
+    # -- the namespace ---------------------------------------------------------
+
+    def lose_namespace(self, **spec: Any) -> None:
+        """Delete all but the bucket. Then apply the same manifests again, with these further fields."""
+        manifests = [*self.kube.all(CLUSTERS, NAMESPACE), *self.kube.all(USERS, NAMESPACE)]
+        for (_, namespace, _), obj in list(self.kube._objects.items()):
+            if namespace == NAMESPACE:
+                self.kube.remove(resource_of(obj), obj)
+        self.cluster, self.accounts, self.follower = None, Accounts(), SimulatedFollower()
+        self.disks.clear()
+        self.processes.clear()
+        for one in manifests:
+            metadata = {"name": one["metadata"]["name"], "namespace": NAMESPACE}
+            applied = {key: one[key] for key in ("apiVersion", "kind", "spec")}
+            self.kube.put(resource_of(one), {**applied, "metadata": metadata})
+        self.change_spec(spec)
+
+    def _start_member(self, pod: Manifest, claim: Manifest) -> int | None:
+        """A founder gets the newest archive in the folder that its init container names."""
+        former, code = self.cluster, super()._start_member(pod, claim)
+        flags = dict(arg.partition("=")[::2] for one in pod["spec"]["initContainers"] for arg in one["args"])
+        folder, ends = flags.get("--source", "").rpartition("/")[2], self.archiver.ends
+        if self.cluster is not former and (found := [name for name in ends if folder in (name, NAME)]):
+            source = self.continued[f"{self.cluster.id:x}"] = max(found, key=ends.get)
+            self.cluster.committed = self.disks[claim["metadata"]["uid"]].match = ends[source].revision
+        return code
+
+    def abandoned_archives(self) -> set[str]:
+        """The archives with data that the present cluster lacks."""
+        left, name = set(self.archiver.ends), f"{self.cluster.id:x}" if self.cluster else None
+        while name:
+            left.discard(name)
+            name = self.continued.get(name)
+        return left

@@ -1,0 +1,71 @@
+"""Runs the code of `kubectl kv status` on a simulated world, at that world's time."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
+
+from kvclient.errors import ConnectionFailedError
+from kvnode.pb.rpc_pb2 import StatusResponse
+from kvoperator.clients.kube import CLUSTERS, PODS
+from kvoperator.model.status import to_timestamp
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.facts import collect
+from kvoperator.plugin.kubectl import Json, Kubectl, KubectlError
+from kvtest.operator.world import NAME, NAMESPACE
+
+if TYPE_CHECKING:
+    from kvtest.operator.site import Site
+
+__all__ = ["plugin_facts"]
+
+
+def plugin_facts(world: "Site", *, forbidden: tuple[str, ...] = (), skew_s: float = 0) -> Json:
+    """``forbidden`` may have "leases" and "portforward". The user's clock is ``skew_s`` ahead."""
+    pauses_s = []
+    clock = SimpleNamespace(time=lambda: world.now_s + sum(pauses_s) + skew_s, sleep=pauses_s.append)
+
+    def authorize(what: str) -> None:
+        if what in forbidden:
+            raise KubectlError(f"(Forbidden): {what}")
+
+    def lease() -> Json:
+        authorize("leases")
+        renewed_s = world.now_s + sum(pauses_s) if world.has_operator else world.now_s - 20
+        return {"spec": {"holderIdentity": "operator", "renewTime": to_timestamp(renewed_s)}}
+
+    pods = {pod["metadata"]["name"]: pod for pod in world.kube.all(PODS, NAMESPACE)}
+    session = SimpleNamespace(
+        cluster=Cluster(_Kubectl(lease=lease), world.kube.find(CLUSTERS, NAMESPACE, NAME)),
+        pods=pods,
+        client=lambda: authorize("portforward") or _Client(world, pods),
+    )
+    # The command starts an event loop of its own.
+    with patch("kvoperator.plugin.freshness.time", clock), ThreadPoolExecutor(1) as thread:
+        return thread.submit(collect, session).result()
+
+
+@dataclass
+class _Kubectl(Kubectl):
+    lease: Any = None
+
+    def _objects(self, *arguments: str, stdin: object = None) -> list[Json]:
+        return [self.lease()] if any(one.startswith("leases") for one in arguments) else []
+
+
+class _Client(AbstractAsyncContextManager):
+    def __init__(self, world: "Site", pods: dict[str, Json]) -> None:
+        self._world, self.maintenance = world, self
+        self.endpoints = {f"http://{name}.demo-peers": pod["metadata"]["uid"] for name, pod in pods.items()}
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
+
+    async def status(self, endpoint: str, timeout_s: float) -> StatusResponse:
+        cluster, process = self._world.cluster, self._world.processes.get(self.endpoints[endpoint])
+        if process is None:
+            raise ConnectionFailedError([(endpoint, "connection refused")])
+        header = {"revision": cluster.committed, "member_id": process.member_id}
+        return StatusResponse(header=header, leader=cluster.leader or 0)
