@@ -13,11 +13,16 @@ from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.keyspace import revision_key
 from kvnode.storage.seal import FIRST_REVISION, read_seal, seal_record
-from kvtest.processes import ClusterProcesses
-from kvtest.workload import eventually
+from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.workload import equal_hashes, eventually
 from kvtools.migrate.fence import Fence
 
 MakeCluster = Callable[..., ClusterProcesses]
+
+
+def client_without(members: ClusterProcesses, spoiled: MemberProcess) -> Client:
+    """A write to the spoiled member would fail if the member stops at that moment."""
+    return Client([each.client_url for each in members if each is not spoiled], timeout_s=30.0)
 
 
 def spoil(directory: Path) -> None:
@@ -48,10 +53,11 @@ async def test_the_leader_raises_the_alarm_for_the_member_whose_data_differ(
     cluster: MakeCluster, flags: dict[str, str]
 ) -> None:
     trio = cluster(3, **flags)
-    async with Client(trio.endpoints, timeout_s=30.0) as client:
+    follower = (await asyncio.to_thread(trio.followers))[0]
+    async with client_without(trio, follower) as client:
         for number in range(20):
             await client.put(f"k{number}", "right")
-        follower = (await asyncio.to_thread(trio.followers))[0]
+        await equal_hashes(trio)
         member_id = (await asyncio.to_thread(follower.status)).header.member_id
         assert not (await client.maintenance.alarms()).alarms
         await asyncio.to_thread(follower.terminate)
@@ -108,12 +114,13 @@ def diverge(directory: Path) -> None:
     data.close()
 
 
+@pytest.mark.compiled_only
 async def test_a_member_that_applied_something_else_stops_and_can_be_replaced(cluster: MakeCluster) -> None:
     trio = cluster(3, rolling_hash_check_time="200ms")
-    async with Client(trio.endpoints, timeout_s=30.0) as client:
+    follower = (await asyncio.to_thread(trio.followers))[0]
+    async with client_without(trio, follower) as client:
         for number in range(200):
             await client.put(f"k{number}", "right")
-        follower = (await asyncio.to_thread(trio.followers))[0]
         member_id = (await asyncio.to_thread(follower.status)).header.member_id
         await asyncio.to_thread(follower.restart, is_clean=True)
         assert not (await client.maintenance.alarms()).alarms, "the members agree, also after a restart"
@@ -146,6 +153,7 @@ async def test_a_member_that_applied_something_else_stops_and_can_be_replaced(cl
         await eventually(is_quiet, what="the alarm of the removed member is gone")
 
 
+@pytest.mark.compiled_only
 async def test_with_initial_corrupt_check_a_member_with_different_data_does_not_serve(
     cluster: MakeCluster,
 ) -> None:
