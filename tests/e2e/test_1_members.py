@@ -10,6 +10,7 @@ from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
+from kvtest.effort import IS_THOROUGH
 
 SCALE_TIMEOUT_S = 180
 REPAIR_TIMEOUT_S = 180
@@ -61,7 +62,8 @@ def test_etcdctl_works_in_a_pod_through_the_service(demo: Cluster, tools: None, 
 
 
 def test_scaling_loses_no_writes(demo: Cluster, writer: Writer, checked: None, timeline: Timeline):
-    for replicas in (5, 3, 1, 3):
+    # The test that kills the operators also goes to five members and back.
+    for replicas in (5, 3, 1, 3) if IS_THOROUGH else (1, 3):
         with timeline.step(f"scale to {replicas}") as step_notes:
             demo.scale(replicas)
             demo.wait_settled(replicas, SCALE_TIMEOUT_S)
@@ -222,6 +224,7 @@ def test_a_scale_out_completes_after_its_operators_were_killed(
     _assert_equal_hashes(demo)
     demo.scale(3)
     demo.wait_settled(3, SCALE_TIMEOUT_S)
+    assert sorted(demo.member_ids()) == ["demo-0", "demo-1", "demo-2"]
 
 
 def _uid(cluster: Cluster, pod: str) -> str | None:

@@ -16,11 +16,12 @@ from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.release import Release
 from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY, S3Server
 from kvtest.e2e.timeline import Timeline
+from kvtest.effort import effort
 from kvtools.backup.catalog import time_text
 from kvtools.stores import Key
 
 NAME = "kept"
-OUTAGE_S = 60
+OUTAGE_S = effort(60)
 WRITER = """
 import itertools, sys, time
 import kvclient
