@@ -54,7 +54,7 @@ check: lint ## run lint and the fast tests
 	$(call PYTEST,not slow and not outside)
 
 test: $(VENV)/.installed ## run the tests that need only Python, without the long hunts; JOBS=4 at a time
-	KVNODE_PURE=1 KVTEST_NO_SKIPS=1 $(call PYTEST,not outside)
+	KVNODE_PURE=1 KVTEST_NO_SKIPS=1 $(call PYTEST,not outside and not compiled_only)
 
 test-outside: $(VENV)/.installed ## run the tests that need etcd, kube-apiserver, helm, Chromium, Prometheus, git or root
 	$(call PYTEST,outside)

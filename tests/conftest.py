@@ -62,6 +62,7 @@ SLOW_FOLDERS = {"compat", "integration", "kvclient", "kvtools"}
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "sample(n): all cases of a test but every nth are marked nightly")
     config.addinivalue_line("markers", "fresh_processes: members start a new Python, and are not forked")
+    config.addinivalue_line("markers", "compiled_only: `make test` leaves it to `make test-compiled`")
     # On Python 3.14, Hypothesis doesn't find the owner of its own generator after the `gc.freeze` below.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
 
@@ -119,5 +120,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.slow)
         if folder_of(item.path) in MEMBER_FOLDERS:
             item.add_marker(pytest.mark.member)
+        runs_compiled = item.get_closest_marker("member") and not item.get_closest_marker("sources")
+        if item.get_closest_marker("compiled_only") and not runs_compiled:
+            raise pytest.UsageError(f"{item.nodeid} is compiled_only, but `make test-compiled` leaves it out")
         if folder_of(item.path) == "integration" and is_real_etcd():
             item.add_marker(pytest.mark.skip("these tests check features that only kvnode has"))

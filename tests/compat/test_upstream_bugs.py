@@ -15,6 +15,7 @@ from kvclient.aio import Client
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.auth_pb2 import Permission
 from kvnode.pb.kv_pb2 import Event
+from kvtest.effort import effort
 from kvtest.members import served_member
 from kvtest.members.served_member import WatchStream
 from kvtest.processes import ClusterProcesses, MemberProcess
@@ -85,7 +86,7 @@ def test_14370_a_crash_of_a_single_member_loses_no_acknowledged_write(seed: int)
 async def test_14571_a_member_that_starts_from_a_snapshot_knows_users_and_permissions(
     cluster: MakeCluster,
 ) -> None:
-    trio = cluster(3, snapshot_count="10", snapshot_catchup_entries="5")
+    trio = cluster(3, snapshot_count="10", snapshot_catchup_entries="5", bcrypt_cost="4")
     there = await asyncio.to_thread(trio.leader)
     away = (await asyncio.to_thread(trio.followers))[0]
     async with raw(there) as client:
@@ -234,7 +235,7 @@ async def test_17529_a_starved_stream_loses_no_events(cluster: MakeCluster) -> N
 async def test_17780_a_crash_during_compaction_never_lowers_the_revision(cluster: MakeCluster) -> None:
     member = cluster(1)[0]
     async with Client(member.client_url, timeout_s=10.0) as client:
-        for round_ in range(4):
+        for round_ in range(effort(10)):
             for start in range(0, 400, 100):
                 await asyncio.gather(*(client.put(f"k{n % 7}", str(n)) for n in range(start, start + 100)))
             # The last revisions are deletions, so compaction removes all records of them.
@@ -252,7 +253,7 @@ async def test_18089_and_19179_a_watch_from_the_compacted_deletion_sees_it(
     cluster: MakeCluster, is_killed: bool
 ) -> None:
     member = cluster(1)[0]
-    for _ in range(3):
+    for _ in range(effort(5)):
         async with raw(member) as client:
             for number in range(300):
                 await client.kv("KV/Put", pb.PutRequest(key=b"k%d" % (number % 9), value=b"v"))
@@ -394,6 +395,7 @@ async def test_15247_a_leader_that_was_frozen_revokes_no_lease_of_the_next_leade
         # By the clock of the frozen leader, the lease expires.
         while asyncio.get_running_loop().time() < begun_s + 5.0:
             assert (await client.lease.keep_alive_once(lease_id)).TTL == 3
+            await asyncio.sleep(0.05)
         old.resume()
         revision = (await client.put("other", "v")).header.revision
         await eventually(lambda: old.status().header.revision >= revision, what="the old leader follows")

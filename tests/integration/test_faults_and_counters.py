@@ -86,6 +86,7 @@ async def strike(trio: ClusterProcesses, counting: Counting, chance: random.Rand
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
+@pytest.mark.compiled_only
 async def test_a_counter_stays_exact_and_is_never_read_stale_under_faults(
     trio: ClusterProcesses,
 ) -> None:

@@ -6,7 +6,9 @@ import signal
 import time
 from collections.abc import Awaitable, Callable
 
+import pytest
 from kvclient.aio import Client
+from kvtest.effort import effort
 from kvtest.processes import ClusterProcesses
 from kvtest.workload import check_kept, equal_hashes, writing
 
@@ -32,10 +34,11 @@ async def test_a_frozen_leader_is_replaced_and_harmless_when_it_continues(
     await equal_hashes(trio)
 
 
+@pytest.mark.compiled_only
 async def test_a_frozen_follower_does_not_delay_a_single_client(
     cluster: Callable[..., ClusterProcesses],
 ) -> None:
-    count, heartbeat_s = 300, 1.0
+    count, heartbeat_s = effort(300), 1.0
     trio = cluster(3, heartbeat_interval="1000", election_timeout="5000")
     leader = await asyncio.to_thread(trio.leader)
     async with Client(leader.client_url) as client:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator
 
 import grpc
+import pytest
 from kvclient import everything
 from kvclient.aio import Client
 from kvclient.txn import op_put
@@ -47,6 +48,7 @@ async def test_a_lease_keeps_its_remaining_time_when_leadership_is_handed_over(
     assert 29 - (time.monotonic() - renewed_s) <= left <= 31
 
 
+@pytest.mark.compiled_only
 async def test_a_stopped_leader_passes_on_the_remaining_time_of_leases(
     trio: ClusterProcesses, client: Client
 ) -> None:
@@ -75,6 +77,7 @@ def keep_alive_all(url: str, lease_ids: list[int]) -> list[int]:
     return [answer.TTL for answer in answers]
 
 
+@pytest.mark.compiled_only
 async def test_a_stream_renews_a_thousand_leases_in_order_on_every_member(
     trio: ClusterProcesses, client: Client
 ) -> None:
@@ -89,6 +92,7 @@ async def test_a_stream_renews_a_thousand_leases_in_order_on_every_member(
         assert await asyncio.to_thread(keep_alive_all, member.client_url, lease_ids) == expected
 
 
+@pytest.mark.compiled_only
 async def test_many_leases_can_expire_together_and_leave_all_members_equal(
     trio: ClusterProcesses, client: Client
 ) -> None:
@@ -105,6 +109,7 @@ async def test_many_leases_can_expire_together_and_leave_all_members_equal(
     await equal_hashes(trio)
 
 
+@pytest.mark.compiled_only
 async def test_a_lease_lists_all_of_its_keys_or_none_while_they_are_deleted(
     cluster: Callable[..., ClusterProcesses],
 ) -> None:

@@ -17,7 +17,7 @@ PLANS = {
 }
 SEEDS = int(os.environ.get("RAFT_SEEDS", "200"))
 #: The number of seeds in the default run.
-SAMPLE = 20
+SAMPLE = 10
 FIRST_SEED = int(os.environ.get("RAFT_FIRST_SEED", "0"))
 
 

@@ -45,7 +45,7 @@ def test_running():
 def outcomes(folder: Path, plugin: str, *options: str, tests: str = TESTS) -> dict[str, str]:
     (folder / "test_some.py").write_text(tests)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-v", "-p", f"kvtest.suite.{plugin}", *options],
+        [sys.executable, "-m", "pytest", "-v", "--basetemp=.tmp", "-p", f"kvtest.suite.{plugin}", *options],
         cwd=folder,
         env={
             "PYTHONPATH": os.pathsep.join(sys.path),

@@ -2,12 +2,14 @@
 
 import asyncio
 import itertools
+import math
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from kvclient import FutureRevisionError, KvClientError, TlsConfig, prefix
 from kvclient.aio import Client
+from kvtest.effort import IS_THOROUGH
 from kvtest.processes import ClusterProcesses
 
 __all__ = ["Writer", "check_kept", "equal_hashes", "eventually", "writing"]
@@ -16,10 +18,14 @@ __all__ = ["Writer", "check_kept", "equal_hashes", "eventually", "writing"]
 ATTEMPT_S = 8.0
 #: Deadline for things that take a second or two on an idle machine, but longer on a busy one.
 PATIENCE_S = 60.0
+#: A writer keeps its full speed for this long after a test has waited for it, because a fault comes next.
+_SPRINT_S = 1.0
 
 
 class Writer:
     """Puts numbered keys, one after another. It repeats each put until it is acknowledged.
+
+    While the test waits for something else, it slows down to 50 writes a second, except in ``make nightly``.
 
     Attributes:
         revisions: The revision at which each key was acknowledged.
@@ -32,6 +38,7 @@ class Writer:
         self.revisions: dict[str, int] = {}
         self.errors: list[KvClientError] = []
         self._times_s: list[float] = []
+        self._sprint_end_s = math.inf
 
     @property
     def count(self) -> int:
@@ -59,27 +66,30 @@ class Writer:
                 else:
                     self.revisions[key] = response.header.revision
                     self._times_s.append(time.monotonic())
+            if time.monotonic() > self._sprint_end_s and not IS_THOROUGH:
+                await asyncio.sleep(0.02)
 
     async def more(self, count: int, timeout_s: float = PATIENCE_S) -> None:
         """Wait until ``count`` more writes are acknowledged."""
-        goal = self.count + count
+        goal, self._sprint_end_s = self.count + count, math.inf
         await eventually(lambda: self.count >= goal, what=f"{count} further writes", timeout_s=timeout_s)
+        self._sprint_end_s = time.monotonic() + _SPRINT_S
 
 
 async def eventually(condition: object, *, what: str, timeout_s: float = PATIENCE_S) -> None:
     """Return once ``condition()`` holds. It may be a coroutine function."""
     assert callable(condition)
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + timeout_s
+    begun_s = loop.time()
     while True:
         result = condition()
         if asyncio.iscoroutine(result):
             result = await result
         if result:
             return
-        if loop.time() >= deadline_s:
+        if (waited_s := loop.time() - begun_s) >= timeout_s:
             raise TimeoutError(f"not within {timeout_s:g} s: {what}")
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.01 if waited_s < 1 else 0.04)
 
 
 @asynccontextmanager

@@ -67,7 +67,7 @@ def _helpers_of(user: object) -> list[object]:
     names = set(_names_in(function.__code__))
     found = [function.__globals__.get(name) for name in names]
     found += [vars(module).get(name) for module in filter(inspect.ismodule, found) for name in names]
-    return list(filter(_is_helper, found))
+    return list(filter(_is_helper, filter(callable, found)))
 
 
 def _names_in(code: CodeType) -> Iterator[str]:
