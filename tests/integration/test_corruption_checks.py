@@ -158,10 +158,10 @@ async def test_with_initial_corrupt_check_a_member_with_different_data_does_not_
     cluster: MakeCluster,
 ) -> None:
     trio = cluster(3, initial_corrupt_check="true")
-    async with Client(trio.endpoints, timeout_s=30.0) as client:
+    follower = (await asyncio.to_thread(trio.followers))[0]
+    async with client_without(trio, follower) as client:
         for number in range(20):
             await client.put(f"k{number}", "right")
-        follower = (await asyncio.to_thread(trio.followers))[0]
         await asyncio.to_thread(follower.restart, is_clean=True)
         await asyncio.to_thread(follower.terminate)
         spoil(follower.data_dir)

@@ -168,6 +168,8 @@ def test_closing_waits_for_threads_that_use_the_engine(tmp_path: Path) -> None:
             while True:
                 use()
                 begun.set()
+                # Busy threads would keep the others from their first turn for seconds.
+                assert all(other.wait(60) for other in under_way)
         except BaseException as error:
             ends.append(error)
 
@@ -178,6 +180,7 @@ def test_closing_waits_for_threads_that_use_the_engine(tmp_path: Path) -> None:
         thread.start()
     for begun in under_way:
         assert begun.wait(60)
+    engine.sync()  # meanwhile the threads take up their work again
     engine.close()
     for thread in threads:
         thread.join(60)
