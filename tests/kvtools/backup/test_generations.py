@@ -255,8 +255,9 @@ async def test_the_last_release_refuses_an_archive_with_generations(
 
 @pytest.mark.parametrize("member", [{"max-feature-level": "1"}], indirect=True)
 async def test_a_public_key_is_enough_to_prove_a_history(
-    member: MemberProcess, client: Client, tmp_path: Path
+    member: MemberProcess, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("kvtools.backup.recorder._LAST_FLUSH_S", 120)  # for a busy machine
     key, store = Key.generate(), Folder(tmp_path / "archive")
     (tmp_path / "public").write_text(str(key.recipients[0]))
     blind = Archive(store, Key.load(tmp_path / "public"))

@@ -261,3 +261,19 @@ async def test_a_change_of_users_behind_the_alarm_undoes_the_switch(
         with pytest.raises(FollowError, match="changed at the source during the switch"):
             await control.switch(target)
         assert (await source.put("key", "1")).header.revision == 2
+
+
+@pytest.mark.nightly
+async def test_the_follower_names_a_session_that_stays_at_the_source(
+    start: Start, connect: Connect, tmp_path: Path
+) -> None:
+    source, target = connect(old := start("etcd")), connect(new := start())
+    flags = ("--max-pause=90s", "--command-timeout=60s")
+    with FollowerProcess(old.endpoints, new.endpoints, tmp_path / "log", *flags) as follower:
+        await caught_up(source, target)
+        lease_id = (await source.lease.grant(60)).ID
+        await control.switch(target)
+        while follower.process.poll() is None:
+            await source.lease.keep_alive_once(lease_id)
+            await asyncio.sleep(0.5)
+        assert (follower.wait(), f"this cluster: {lease_id:x}" in follower.log_path.read_text()) == (0, True)
