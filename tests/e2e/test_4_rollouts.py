@@ -8,7 +8,8 @@ from contextlib import contextmanager
 import pytest
 from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import eventually, run
+from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.release import build_image
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer, start_writer
 from kvtest.released.checkouts import unpack
@@ -63,10 +64,7 @@ def released_image(environment, tmp_path) -> str:
         return image
     if environment.lab is None:
         pytest.skip(f"set E2E_RELEASED_NODE_IMAGE to the members' image of commit {RELEASE}")
-    image = f"localhost/kvcluster-node:{RELEASE}"
-    build = (environment.lab, "image", str(unpack(RELEASE, tmp_path)), image, "--target", "node")
-    run(("nsenter", "--target", os.environ["E2E_RUNNER_PID"], "--net", "--mount", *build), timeout_s=1800)
-    return image
+    return build_image(environment.lab, unpack(RELEASE, tmp_path), "node")
 
 
 @pytest.mark.nightly

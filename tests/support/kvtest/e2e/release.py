@@ -1,5 +1,6 @@
 """The helm release of the operator."""
 
+import os
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -13,11 +14,20 @@ LEASE = "kvcluster"
 SECOND = "kvcluster-second"
 
 
+def build_image(lab: str, source: Path, target: str) -> str:
+    """Build an image of an unpacked release, outside the lab's network. Return its name."""
+    image = f"localhost/kvcluster-{target}:{source.name}"
+    build = (lab, "image", str(source), image, "--target", target, "--build-arg", "MYPYC_OPT_LEVEL=0")
+    run(("nsenter", "--target", os.environ["E2E_RUNNER_PID"], "--net", "--mount", *build), timeout_s=1800)
+    return image
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release:
     kubernetes: Kubernetes
     operator_image: str
     node_image: str
+    chart: Path = CHART
 
     def install(self, *settings: str) -> None:
         """Install or upgrade the release. ``settings`` have the form of helm's ``--set``."""
@@ -26,7 +36,7 @@ class Release:
             repository, _, tag = image.rpartition(":")
             values += [f"{field}.repository={repository}", f"{field}.tag={tag}"]
         options = [word for value in (*values, *settings) for word in ("--set", value)]
-        self._helm("upgrade", "--install", NAME, str(CHART), "--wait", "--timeout", "120s", *options)
+        self._helm("upgrade", "--install", NAME, str(self.chart), "--wait", "--timeout", "120s", *options)
         self._wait_rolled_out()  # helm doesn't wait for the last old operator to stop acting
 
     def test(self) -> None:

@@ -1,0 +1,81 @@
+"""An upgrade of the last release's operator, with all features on, restarts no member."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
+from kvtest.e2e.cluster import Cluster
+from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.release import LEASE, OPERATOR_SELECTOR, Release, build_image
+from kvtest.released.checkouts import RELEASES, unpack
+from kvtools.stores import Key
+
+pytestmark = pytest.mark.nightly
+
+NAMESPACE = "e2e-upgraded"
+MEMBERS = ("main-0", "main-1", "main-2", "main-reader-0", "standby-0")
+
+
+def remove(release: Release) -> None:
+    """The Lease goes too: it tells an upgraded installation from a new one."""
+    release.uninstall()
+    eventually("no operator runs", lambda: not release.kubernetes.list("pods", OPERATOR_SELECTOR), 120)
+    release.kubernetes.kubectl("delete", "lease", LEASE, "--ignore-not-found")
+
+
+@pytest.fixture
+def released(release: Release, environment, tmp_path: Path) -> Iterator[Release]:
+    if environment.lab is None:
+        pytest.skip("only the lab can build the released images")
+    source = unpack(RELEASES[-1], tmp_path)
+    node, operator = (build_image(environment.lab, source, target) for target in ("node", "operator"))
+    remove(release)
+    yield replace(release, node_image=node, operator_image=operator, chart=source / "charts/kvcluster")
+    remove(release)
+    release.install()
+
+
+@pytest.mark.timeout(2400)
+def test_no_member_restarts(release: Release, released: Release, bucket, timeline):
+    def processes() -> list[tuple[str, int]]:
+        pods = (kubernetes.get("pod", name) for name in MEMBERS)
+        return [
+            (pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods
+        ]
+
+    def wait_for_all() -> None:
+        main.wait_settled(3, 300)
+        standby.wait_settled(1, 180)
+        eventually("backups work", lambda: main.condition("BackupReady").get("status") == "True", 240)
+
+    with own_namespace(NAMESPACE, bucket) as kubernetes:
+        released.install(only_here := f"watchNamespaces={{{NAMESPACE}}}")
+        kubernetes.kubectl("create", "secret", "generic", "key", f"--from-literal=key={Key.generate().text}")
+        main = Cluster(kubernetes=kubernetes, name="main")
+        main.create(
+            replicas=3,
+            readers=1,
+            backup={"continuous": True, "target": {"s3": bucket, "encryption": {"secretName": "key"}}},
+            networkPolicy={"allowedClients": [{"podSelector": {}}]},
+            **SECURED,
+        )
+        main.wait_settled(3, 360)
+        create_user(main, "shop")
+        standby, application = create_standby(main), Application(kubernetes, released.node_image)
+        wait_for_all()
+        application.start()
+        before, secret = processes(), kubernetes.get("secret", "shop")["data"]
+        with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
+            release.install(only_here)
+            eventually(
+                "the new operator has seen both clusters",
+                lambda: all("checkTime" in one.resource()["status"] for one in (main, standby)),
+                120,
+            )
+            eventually("and the user", lambda: "cluster" in kubernetes.get("kvuser", "shop")["status"], 120)
+            wait_for_all()
+            found = application.check(notes)
+        assert processes() == before
+        assert (found["failed"], kubernetes.get("secret", "shop")["data"]) == (0, secret)
