@@ -57,7 +57,12 @@ async def test_status_and_metrics_show_the_window() -> None:
     assert to_timestamp(metric(world, "last_success_seconds") or 0) == shown["lastSuccessTime"]
     assert to_timestamp(metric(world, "next_seconds") or 0) == shown["nextTime"]
     world.archiver.overrides["gaps"] = [[1000, 5000]]
+    world.archiver.overrides["unproven"] = [[4, 9, "Unchecked"]]
     await run(world, 1)
+    assert world.status()["backup"]["unproven"] == [
+        {"firstRevision": 4, "lastRevision": 9, "reason": "Unchecked"}
+    ]
+    assert "revisions 4 to 9 are unproven" in world.condition("BackupReady")["message"]
     assert world.status()["backup"]["gaps"] == [{"from": to_timestamp(1), "to": to_timestamp(5)}]
     assert metric(world, "gaps") == 1
 

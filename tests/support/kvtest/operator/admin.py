@@ -38,6 +38,7 @@ from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.drills import DRILLS
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOW, FOLLOWER
+from kvtest.operator.mistakes import the_cluster
 from kvtest.operator.site import THREE_ZONES, Site
 from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
@@ -519,7 +520,9 @@ async def spend_day(seed: int, steps: int = 300) -> None:
 
 
 async def _spend_day(world: Site, steps: int) -> None:
-    if world.random.random() < 0.8:  # otherwise, begin with the new cluster
+    # With authentication, the standby of a source that has none is not ready before its promotion.
+    can_settle = not {"auth", "follow"} <= the_cluster(world)["spec"].keys()
+    if world.random.random() < 0.8 and can_settle:  # otherwise, begin with the new cluster
         await world.settle()
     world.fault_rate = 0.01
     administrator = Administrator(world)

@@ -150,6 +150,9 @@ def _status_of(
         status["gaps"] = [
             {"from": _time(start), "to": _time(end + 999)} for start, end in new.gaps[-_SHOWN_GAPS:]
         ]
+    if new.unproven:
+        fields = ("firstRevision", "lastRevision", "reason")
+        status["unproven"] = [dict(zip(fields, run, strict=True)) for run in new.unproven[-_SHOWN_GAPS:]]
     if request := new.request or before.get("lastRequest"):
         status["lastRequest"] = request
     # A restarted archiver knows less about proofs than the status.
@@ -194,7 +197,9 @@ def _judge(
         return failed_proof
     if not new.snapshots:
         return _Reason.PENDING, "taking the first snapshot"
-    return _Reason.BACKED_UP, f"backups are in {status['location']}"
+    runs = ", ".join(f"{first} to {last}" for first, last, _ in new.unproven[-_SHOWN_GAPS:])
+    unproven = runs and f"; revisions {runs} are unproven, see status.backup.unproven"
+    return _Reason.BACKED_UP, f"backups are in {status['location']}{unproven}"
 
 
 def _fault(context: Context, found: Found) -> str:

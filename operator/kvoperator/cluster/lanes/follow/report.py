@@ -246,8 +246,15 @@ def _promoted(report: FollowReport, sync_time: str) -> str:
     )
     if report.was_forced:
         source = "may or may not be stopped" if report.fence_id else "was not stopped"
-        return f"promoted by force {data}. Later writes to the source are lost, and the source {source}"
-    return f"took over {data}, after a pause of {report.pause_ms} ms. The source was stopped then"
+        return (
+            f"promoted by force {data}. Later writes to the source are lost, and the source {source}. "
+            "It is unknown whether another standby has taken over too"
+        )
+    return (
+        f"took over {data}, after a pause of {report.pause_ms} ms. The source's writes of keys were stopped "
+        "then. Shut it down: etcd, or a kvcluster below feature level 2, still renews leases and changes "
+        "users, and it is unknown whether clients are left there"
+    )
 
 
 def _healthy(context: Context, follow: FollowSpec, report: FollowReport) -> _Verdict:
