@@ -27,6 +27,7 @@ users: {}
 backup: {}
 #  schedule: "0 3 * * *"
 #  continuous: true
+#  autoRestore: true # a cluster without volumes continues from its newest backup
 #  retention: {days: 14}
 #  target: {s3: {bucket: backups, credentialsSecretName: backup}}
 

@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import boto3
@@ -17,6 +18,7 @@ from kvtest.e2e.release import Release
 from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY, S3Server
 from kvtest.e2e.timeline import Timeline
 from kvtest.effort import effort
+from kvtest.plugin import Plugin
 from kvtools.backup.catalog import time_text
 from kvtools.stores import Key
 
@@ -92,11 +94,13 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     s3: Any,
     environment,
     timeline: Timeline,
+    tmp_path: Path,
     replicas: int,
 ):
     first, second = (yaml.safe_load(text)["spec"] | {"replicas": replicas} for text in guide("yaml")[:2])
     wait_for_backup, back_up_now, wait_for_restore = guide("sh")[:3]
     first["backup"]["target"]["s3"] = second["backup"]["target"]["s3"] = bucket
+    assert first["backup"]["autoRestore"]
     restore = second["bootstrap"]["restore"]
     restore["archive"] = {"s3": bucket, "folder": f"{doomed.namespace}/{NAME}"}
     source, restored = Cluster(kubernetes=doomed, name=NAME), Cluster(kubernetes=workload, name=NAME)
@@ -156,7 +160,7 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     archived, (written, last_s) = files(s3, shown["folder"]), acknowledged()
     with timeline.step("... namespace deleted; restored in another one, Ready"):
         restored.create(**second)
-        result = json.loads(shell(workload, wait_for_restore).splitlines()[-1])
+        result = json.loads(re.findall(r"(?m)^\{.*", shell(workload, wait_for_restore))[-1])
     listing = workload.execute(f"{NAME}-0", "kvctl", "get", "/", "--prefix").split()
     keys, newest_s = listing[::2], float(listing[-1])
     assert keys == [f"/{number:09}" for number in range(len(keys))]
@@ -173,6 +177,15 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     assert restored.pod_uids() == pods
     assert files(s3, restored.resource()["status"]["backup"]["folder"])
     assert files(s3, shown["folder"]) == archived
+
+    with timeline.step("... all keys deleted, and restored in place"):
+        (tmp_path / "kubeconfig").write_text(workload.kubectl("config", "view", "--minify", "--flatten"))
+        workload.execute(f"{NAME}-0", "kvctl", "del", "/", "--prefix")
+        command = ("restore", NAME, "--in-place", f"--revision={result['revision']}", "--yes", "--timeout=4m")
+        Plugin(tmp_path, tmp_path / "kubeconfig")(*command, "-n", workload.namespace)
+    assert workload.execute(f"{NAME}-0", "kvctl", "get", "/", "--prefix").split() == listing
+    undone = restored.resource()["status"]["restore"]
+    assert undone["revision"] > undone["savedRevision"] == result["revision"] + 1
 
 
 @pytest.fixture

@@ -147,7 +147,7 @@ def test_pods_meet_the_restricted_pod_security_standard(pod: dict[str, Any]) -> 
 
 def test_a_restored_member_starts_again_without_the_credentials_of_the_bucket() -> None:
     (restore,) = MANIFESTS["stateful-set-restore-s3"]["spec"]["template"]["spec"]["initContainers"]
-    sources = [one["valueFrom"] for one in restore["env"]]
+    sources = [one["valueFrom"] for one in restore["env"] if "valueFrom" in one]
     assert [one["secretKeyRef"]["optional"] for one in sources if "secretKeyRef" in one] == [True] * 3
 
 

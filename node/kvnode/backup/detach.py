@@ -8,6 +8,7 @@ addresses.  That directory replaces the copy.  After a crash at any point, the n
 import os
 import shutil
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -19,9 +20,10 @@ from kvnode.storage.data_dir import DataDirectory, DataDirectoryLostError, Ident
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
+from kvnode.storage.inspection import inspect
 from kvnode.storage.snapshots import SnapshotWriter
 
-__all__ = ["detach"]
+__all__ = ["detach", "final_state"]
 
 #: A file with the token, written last into the new directory.  It keeps a second call from starting over.
 _DONE: Final = "detached"
@@ -78,6 +80,24 @@ def _rebuild(path: Path, target: Path, name: str, peer_url: str, token: str) -> 
             )
         finally:
             opened.close()
+
+
+@contextmanager
+def final_state(path: Path) -> Iterator[Applier]:
+    """Yield a copy of a stopped member's state, with its whole log applied.  The member can start again."""
+    engines, scratch = DiskEngines(), path.with_name(f"{path.name}.inspected")
+    shutil.rmtree(scratch, ignore_errors=True)
+    scratch.mkdir()
+    try:
+        with (
+            DataDirectory(path, engines) as data,
+            closing(data.open()) as opened,
+            inspect(path, engines, scratch=scratch) as inspection,
+            inspection.state() as state,
+        ):
+            yield _apply_log(opened._replace(state_engine=state))
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
 
 
 def _apply_log(opened: OpenData) -> Applier:

@@ -9,23 +9,28 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from datetime import datetime
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from kvclient.tokens import Credentials
-from kvtools.stores import Key, StoreError, StoreOptions
+from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import former_place_of, place_of
 from kvoperator.extra import missing_extra
 from kvoperator.model.backup import ARCHIVER_PORT, LAST_PROOF, MORE_AUTHORITIES
 from kvoperator.model.names import AUTH_PASSWORD, AUTH_USER, BACKUP_KEY, INITIAL_STATE
+from kvoperator.model.restore import ACCESS, Access
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["add_commands"]
 
 _T = TypeVar("_T")
+_Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
+_QUIET_S = 35.0
+"""The archiver of an idle cluster adds a file at least every 28 s."""
 _MAX_TEXT = 1000
 """Maximum length of an error's text. The operator reads 1024 characters of a termination message."""
 
@@ -63,6 +68,17 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     for command in (snapshot, archive):
         command.add_argument("--tls-dir", type=Path, help="folder with ca.crt, tls.crt and tls.key")
 
+    restore = _add_restore(commands)
+    for command in (archive, restore):
+        command.add_argument(
+            "--ignore", action="append", default=[], help="an archive of the same cluster name to leave out"
+        )
+    for command in (snapshot, archive, restore):
+        _add_store_flags(command)
+    _add_volume_commands(commands)
+
+
+def _add_restore(commands: _Commands) -> argparse.ArgumentParser:
     restore = commands.add_parser(
         "restore", help="create a data directory from a snapshot, unless it has content"
     )
@@ -83,7 +99,26 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     restore.add_argument(
         "--bump-revision", type=int, default=0, help="raise the revision by so much, and mark it compacted"
     )
+    restore.add_argument(
+        "--allow-earlier-users", action="store_true", help="accept users whose access may have been withdrawn"
+    )
+    restore.add_argument("--newest", action="store_true", help="continue the source's newest history, if any")
+    restore.add_argument("--had-data", action="store_true", help="with --newest: refuse an empty source")
+    restore.add_argument(
+        "--quiet-seconds", type=float, default=_QUIET_S, help="with --newest: how long no archive may grow"
+    )
+    restore.add_argument("--in-place", metavar="POD", help="restore beside this pod's data, for swap")
+    restore.add_argument("--cluster-id", default="0", help="with --in-place: the cluster to save first")
+    restore.add_argument("--history", help="with --in-place: the archive in the source to restore from")
     restore.set_defaults(run=lambda args: _report(lambda: _restore(args)))
+    return restore
+
+
+def _add_volume_commands(commands: _Commands) -> None:
+    swap = commands.add_parser("swap", help="replace a data directory with what restore --in-place has made")
+    swap.add_argument("--data-dir", required=True, type=Path, help="directory to replace")
+    swap.add_argument("--cluster-id", required=True, help="ID of the restored cluster, in hexadecimal")
+    swap.set_defaults(run=lambda args: _report(lambda: _swap(args)))
 
     detach = commands.add_parser("detach", help="make a copied data directory that of a new cluster")
     detach.add_argument("--data-dir", required=True, type=Path, help="directory to change")
@@ -93,17 +128,18 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     detach.add_argument("--initial-advertise-peer-urls", required=True)
     detach.set_defaults(run=lambda args: _report(lambda: _detach(args)))
 
-    for command in (snapshot, archive, restore):
-        command.add_argument(
-            "--s3-endpoint", "--store-endpoint", help="URL of the store; default: the cloud's own"
-        )
-        command.add_argument("--s3-region", help="region of the bucket; default: $AWS_REGION or us-east-1")
-        command.add_argument(
-            "--s3-addressing-style",
-            default="auto",
-            choices=("auto", "path", "virtual"),
-            help="whether the bucket's name is in the URL's path or in its host name",
-        )
+
+def _add_store_flags(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--s3-endpoint", "--store-endpoint", help="URL of the store; default: the cloud's own"
+    )
+    command.add_argument("--s3-region", help="region of the bucket; default: $AWS_REGION or us-east-1")
+    command.add_argument(
+        "--s3-addressing-style",
+        default="auto",
+        choices=("auto", "path", "virtual"),
+        help="whether the bucket's name is in the URL's path or in its host name",
+    )
 
 
 def _store_options(args: argparse.Namespace) -> StoreOptions:
@@ -186,6 +222,7 @@ def _archive(args: argparse.Namespace) -> dict[str, Any]:
                     options=_store_options(args),
                     key=_key(),
                     request_file=args.request_file,
+                    ignored=args.ignore,
                     proven_ms=int(1000 * from_timestamp(os.environ.get(LAST_PROOF))),
                 )
                 await service.run(args.host, args.port)
@@ -197,12 +234,15 @@ def _archive(args: argparse.Namespace) -> dict[str, Any]:
 def _restore(args: argparse.Namespace) -> dict[str, Any]:
     from kvtools.backup.catalog import Point
 
-    from kvoperator.agent.restore import RestoreArguments, restore_archive, restore_snapshot
+    from kvoperator.agent import in_place
+    from kvoperator.agent.restore import RestoreArguments, restore_archive, restore_newest, restore_snapshot
 
-    if os.environ.get(INITIAL_STATE) == "existing":
+    if os.environ.get(INITIAL_STATE) == "existing" and not args.in_place:
         # Init containers run again when a node restarts. If the volume was lost, a second restore would give
         # the member its old ID, and it would have forgotten its vote and the entries that it acknowledged.
         return {"skipped": "the cluster was restored before"}
+    logging.basicConfig(format="%(message)s")
+    logging.getLogger(__package__).setLevel(logging.INFO)
     options = _store_options(args)
     arguments = RestoreArguments(
         data_dir=args.data_dir,
@@ -213,11 +253,33 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
         sha256=args.sha256 or None,
         key=_key(),
         bump_revision=args.bump_revision,
+        access=Access(os.environ[ACCESS]) if ACCESS in os.environ else None,
+        login=_credentials(),
     )
+    time_ms = round(1000 * args.time.timestamp()) if args.time else None
+    point = Point(args.revision, time_ms, allows_earlier_users=args.allow_earlier_users)
+    if args.in_place == args.name and not args.newest:
+        store = open_store(args.source, options)
+        return in_place.prepare(store, int(args.cluster_id, 16), point, args.history, arguments)
+    if args.in_place:
+        in_place.require_empty(args.data_dir, args.in_place)
+        if args.in_place != args.name:
+            return {"skipped": "the volume is empty"}
+    if args.newest:
+        store = open_store(args.source, options)
+        newest = partial(
+            restore_newest, store, ignored=args.ignore, quiet_s=args.quiet_seconds, had_data=args.had_data
+        )
+        return in_place.beside_data(arguments, newest) if args.in_place else newest(arguments)
     if args.archive:
-        point = Point(args.revision, round(1000 * args.time.timestamp()) if args.time else None)
         return restore_archive(args.source, options, point, arguments)
     return restore_snapshot(place_of(args.source, options), arguments, former_place_of(args.source, options))
+
+
+def _swap(args: argparse.Namespace) -> dict[str, Any]:
+    from kvoperator.agent.in_place import swap
+
+    return swap(args.data_dir, int(args.cluster_id, 16))
 
 
 def _detach(args: argparse.Namespace) -> dict[str, Any]:
@@ -244,6 +306,8 @@ def _report(run: Callable[[], dict[str, Any]]) -> int:
         result, code = run(), 0
     except (AgentError, StoreError) as error:
         result, code = {"error": str(error)[:_MAX_TEXT]}, 1
+        if isinstance(error, AgentError) and error.code:
+            result["code"] = error.code
     except Exception as error:
         # Report the error even if it is a bug in the agent.
         problem = missing_extra(error) or f"{type(error).__name__}: {error}"

@@ -6,22 +6,39 @@ format is read twice where it is stored. Only for one of etcd does the volume ne
 """
 
 import hashlib
+import logging
+import os
 import shutil
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+import time
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from kvclient.tokens import Credentials
 from kvnode.storage.directories import sync_directory
+from kvnode.storage.errors import StorageError
 from kvtools.backup.catalog import Point, time_text
 from kvtools.changes.errors import BackupError
-from kvtools.stores import Key, StoreOptions, unpack
+from kvtools.stores import Key, Store, StoreOptions, unpack
 
-from kvoperator.agent.archives import find_archive
+from kvoperator.agent.access import admit_operator
+from kvoperator.agent.archives import History, Listing, find_history
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
+from kvoperator.agent.succession import first_revision, newest_history, quiet_listing
+from kvoperator.model.restore import Access, age_text
 
-__all__ = ["RestoreArguments", "restore_archive", "restore_snapshot"]
+__all__ = [
+    "RestoreArguments",
+    "create_directory",
+    "restore_archive",
+    "restore_as_successor",
+    "restore_newest",
+    "restore_snapshot",
+]
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +52,8 @@ class RestoreArguments:
     key: Key | None = None
     bump_revision: int = 0
     """Raise the revision by so much, and mark the new one as compacted."""
+    access: Access | None = None
+    login: Credentials | None = None
 
     def of_member(self) -> dict[str, Any]:
         """The keywords of `offline.restore_snapshot`."""
@@ -111,7 +130,7 @@ def restore_snapshot(
             "sha256": snapshot.sha256,
         }
 
-    return _create(arguments.data_dir, restore)
+    return create_directory(arguments, restore)
 
 
 def restore_archive(
@@ -121,45 +140,101 @@ def restore_archive(
 
     Only the first member restores, and the others copy its data. So all have the same latest state.
     """
-    from kvtools.backup.restoring import restore_directory
+    return create_directory(
+        arguments,
+        lambda staging: _restore_point(find_history(location, point, options), point, staging, arguments),
+    )
+
+
+def restore_newest(
+    store: Store, arguments: RestoreArguments, ignored: Collection[str], *, quiet_s: float, had_data: bool
+) -> dict[str, object]:
+    """Like `restore_snapshot`, for the newest history in a store. If that is empty, this creates nothing."""
 
     def restore(staging: Path) -> dict[str, object]:
-        archive, catalog = find_archive(location, point, options, arguments.key)
-        found, restored = restore_directory(
-            archive, point, staging, catalog=catalog, scratch=staging.parent, **arguments.of_member()
-        )
-        return {
-            "archive": str(archive.store),
-            "generation": catalog.generation,
-            "archiveEnd": time_text(next(catalog.windows()).last_time_ms),
-            "time": time_text(found.time_ms),
-            "revision": restored.revision,
-            "clusterID": f"{restored.cluster_id:x}",
-        }
+        listing = quiet_listing(store, ignored, quiet_s)
+        if (history := newest_history(listing, ignored)) is not None:
+            return restore_as_successor(listing, history, Point(), staging, arguments)
+        if had_data:
+            raise AgentError(f"this cluster had data, but there is no backup in {store}")
+        return {"skipped": f"there is no backup in {store}, so the cluster begins empty"}
 
-    return _create(arguments.data_dir, restore)
+    return create_directory(arguments, restore)
 
 
-def _create(data_dir: Path, restore: Callable[[Path], dict[str, object]]) -> dict[str, object]:
+def restore_as_successor(
+    listing: Listing,
+    history: History,
+    point: Point,
+    staging: Path,
+    arguments: RestoreArguments,
+    present: int = 0,
+) -> dict[str, object]:
+    """Restore for the clients of the history's cluster, and of one that has the revision ``present``."""
+    # The point's revision is known only afterwards, but it is at least that of the oldest snapshot.
+    bump = first_revision(listing, present) - history.catalog.snapshots[0].revision
+    result = _restore_point(history, point, staging, replace(arguments, bump_revision=bump))
+    listing.mark_replaced(history.catalog.cluster_id or 0, str(result["clusterID"]))
+    return result
+
+
+def _restore_point(
+    history: History, point: Point, staging: Path, arguments: RestoreArguments
+) -> dict[str, object]:
+    from kvtools.backup.restoring import restore_directory
+
+    archive, catalog = history.archive(arguments.key), history.catalog
+    window = catalog.choose(point)
+    # Before the replay, only the name of a revision's segment tells its time.
+    times = (ms for _, _, last, ms in window.segments.spans() if point.revision and last >= point.revision)
+    point_ms = point.time_ms or next(times, window.last_time_ms)
+    age = age_text(time.time() - point_ms / 1000)
+    logger.info(
+        "restoring the state of %s, which is %s old, from %s", time_text(point_ms), age, archive.store
+    )
+    found, restored = restore_directory(
+        archive, point, staging, catalog=catalog, scratch=staging.parent, **arguments.of_member()
+    )
+    return {
+        "archive": str(archive.store),
+        "generation": catalog.generation,
+        "archiveEnd": time_text(next(catalog.windows()).last_time_ms),
+        "time": time_text(found.time_ms),
+        "revision": restored.revision,
+        "clusterID": f"{restored.cluster_id:x}",
+    }
+
+
+def create_directory(
+    arguments: RestoreArguments, restore: Callable[[Path], dict[str, object]]
+) -> dict[str, object]:
+    """Let ``restore`` make the data directory under another name, unless there is one with content."""
     from kvtools.offline import SnapshotFileError
 
+    data_dir = arguments.data_dir
     if data_dir.exists() and any(data_dir.iterdir()):
         return {"skipped": f"{data_dir} already has content"}
     staging = data_dir.with_name(data_dir.name + ".restoring")
+    umask = os.umask(0o077)  # LevelDB's files would be readable by all users
     try:
         data_dir.parent.mkdir(parents=True, exist_ok=True)
         shutil.rmtree(staging, ignore_errors=True)
         result = restore(staging)
+        if not staging.exists():
+            return result
+        if arguments.access is not None:
+            admit_operator(staging, arguments.access, arguments.login)
         if data_dir.exists():
             data_dir.rmdir()
         staging.rename(data_dir)
         sync_directory(data_dir.parent)
     except BackupError as error:
         raise AgentError(str(error)) from error
-    except (ValueError, SnapshotFileError) as error:
+    except (ValueError, SnapshotFileError, StorageError) as error:
         raise AgentError(f"can't restore: {error}") from error
     except OSError as error:
         raise AgentError(f"{data_dir} can't be written: {error.strerror or error}") from error
     finally:
+        os.umask(umask)
         shutil.rmtree(staging, ignore_errors=True)
     return result

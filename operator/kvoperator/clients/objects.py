@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from kvoperator.clients.pod_state import PodState
 from kvoperator.manifests.tls import transport_in
-from kvoperator.model import names
+from kvoperator.model import names, restore
 from kvoperator.model.observed import (
     LABEL_ZONE,
     ClusterId,
@@ -24,7 +24,12 @@ __all__ = ["claim_from", "is_controlled_by", "mounts_claim", "pod_from", "worklo
 
 # If a pod still exists this long after its grace period, its kubelet is gone.
 _OVERDUE_S: Final = 30.0
-_OWN_INIT_CONTAINERS: Final = ("restore", names.DETACH_CONTAINER)
+_OWN_INIT_CONTAINERS: Final = (
+    restore.RESTORE_CONTAINER,
+    restore.HOLD_CONTAINER,
+    restore.SWAP_CONTAINER,
+    names.DETACH_CONTAINER,
+)
 
 
 def is_controlled_by(obj: Mapping[str, Any], uid: str) -> bool:
@@ -70,7 +75,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # A policy may add a volume of this name to every pod, but hardly one with a claim.
-        holds_backup=any(
+        holds_backup=restore.ANNOTATION_BORROWS_IDENTITY in annotations
+        or any(
             one.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in one
             for one in pod["spec"].get("volumes") or ()
         ),
@@ -80,6 +86,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         has_added_init_containers=any(
             one["name"] not in _OWN_INIT_CONTAINERS for one in pod["spec"].get("initContainers") or ()
         ),
+        restore=_restore_run(annotations, state),
         failed_restore=_failed_restore(pod, state),
         serving=labels.get(LABEL_SERVING),
         role=labels.get(names.LABEL_ROLE),
@@ -92,6 +99,17 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         cause=cause,
         message=message,
     )
+
+
+def _restore_run(annotations: Mapping[str, str], state: PodState) -> restore.RestoreRun:
+    step = annotations.get(restore.ANNOTATION_RESTORE_STEP, "")
+    agent = next((one for one in state.init if one.name == restore.RESTORE_CONTAINER), None)
+    if agent is None:
+        return restore.RestoreRun(step=step)
+    result = restore.json_object(agent.last_exit.last_line) if agent.last_exit else {}
+    if agent.failure and "error" not in result:
+        result = {"error": f"the agent exited with {agent.failure.code}: {agent.failure.message}".strip(": ")}
+    return restore.RestoreRun(step=step, is_running=agent.is_running, result=result)
 
 
 def _failed_restore(pod: Mapping[str, Any], state: PodState) -> Mapping[str, Any] | None:
@@ -127,6 +145,7 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,
         forced_member=annotations.get(names.ANNOTATION_FORCED_MEMBER, ""),
         home=annotations.get(names.ANNOTATION_HOME),
+        restore=restore.parse_progress(annotations.get(restore.ANNOTATION_RESTORE)),
         cluster_name=labels.get(names.LABEL_CLUSTER),
     )
 

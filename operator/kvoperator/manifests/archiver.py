@@ -1,7 +1,7 @@
 """The archiver's StatefulSet and NetworkPolicy.
 
-A StatefulSet starts no new pod while the old one exists, so two archivers never write at once. A Deployment
-would start one as soon as the old one is told to stop.
+A StatefulSet starts no new pod while the old one exists, so two archivers run at once only if a node seems
+lost. A Deployment would start one as soon as the old one is told to stop.
 """
 
 from collections.abc import Collection
@@ -220,6 +220,7 @@ def _settings(backup: BackupSpec) -> list[str]:
     return [
         *(f"--{name}={value}" for name, value in values.items() if value is not None),
         *(name for name, is_on in switches.items() if is_on),
+        *(f"--ignore={name}" for name in backup.ignored_archives),
     ]
 
 

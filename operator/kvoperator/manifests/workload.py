@@ -20,11 +20,13 @@ from kvoperator.manifests.agent import AgentStorage, agent_container, near_archi
 from kvoperator.manifests.images import node_image
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
 from kvoperator.manifests.metadata import Manifest, owner_reference, short_hash, stamped
+from kvoperator.manifests.restore import Founder, Restorer
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
 from kvoperator.model.age import age_annotations
 from kvoperator.model.auth import login_secret_name
 from kvoperator.model.observed import Role
+from kvoperator.model.restore import Progress
 from kvoperator.model.serving import DRAIN_S, LABEL_SERVING, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.status import Images
@@ -78,6 +80,9 @@ class WorkloadInputs:
     """While a copy is detached: the member whose data the new cluster gets. No other member may start."""
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
+    in_place: Progress | None = None
+    had_data: bool = False
+    """The KVCluster comes from a backup of one that was founded, so it must not begin empty."""
 
     @property
     def transport(self) -> Transport:
@@ -138,7 +143,8 @@ def spec_hash(spec: ClusterSpec, images: Images, restarted_at: str) -> str:
 
 
 def stateful_set(inputs: WorkloadInputs) -> Manifest:
-    cluster, spec = inputs.cluster, inputs.spec
+    cluster, spec, restorer = inputs.cluster, inputs.spec, _restorer(inputs)
+    pod = with_additions(_pod_spec(inputs, restorer), cluster, spec, inputs.limited_resources)
     pod_labels = {
         **spec.pod.labels,
         **names.common_labels(cluster, "member"),
@@ -183,10 +189,9 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
                 "revisionHistoryLimit": 2,
                 "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
                 "selector": {"matchLabels": names.selector_labels(cluster)},
-                "template": {
-                    "metadata": {"labels": pod_labels, "annotations": pod_annotations},
-                    "spec": with_additions(_pod_spec(inputs), cluster, spec, inputs.limited_resources),
-                },
+                "template": restorer.finish(
+                    {"metadata": {"labels": pod_labels, "annotations": pod_annotations}, "spec": pod}
+                ),
                 "volumeClaimTemplates": [
                     {
                         "apiVersion": "v1",
@@ -208,7 +213,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
     )
 
 
-def _pod_spec(inputs: WorkloadInputs) -> Manifest:
+def _pod_spec(inputs: WorkloadInputs, restorer: Restorer) -> Manifest:
     spec = inputs.spec
     pod: Manifest = {
         "serviceAccountName": inputs.account_name or inputs.cluster,
@@ -222,10 +227,10 @@ def _pod_spec(inputs: WorkloadInputs) -> Manifest:
     pod["volumes"].extend(tls.tls_volumes(inputs.transport))
     login_secret = spec.auth_secret or login_secret_name(inputs.cluster)
     add_kvctl_access(pod, _host(inputs), inputs.transport, login_secret)
-    if inputs.restore is not None and inputs.initial_state == STATE_NEW:
-        pod["initContainers"] = [_restore_container(inputs, inputs.restore)]
-        pod["volumes"].extend(inputs.restore.volumes)
-        if spec.restore is not None and spec.restore.service_account:
+    if restorer.containers:
+        pod["initContainers"] = list(restorer.containers)
+        pod["volumes"].extend(restorer.volumes)
+        if spec.restore is not None and spec.restore.service_account and inputs.in_place is None:
             pod["serviceAccountName"] = spec.restore.service_account
     if inputs.detached_member:
         pod["initContainers"] = [_detach_container(inputs)]
@@ -404,35 +409,28 @@ def _config_args(spec: ClusterSpec) -> list[str]:
     return args
 
 
-def _restore_container(inputs: WorkloadInputs, storage: AgentStorage) -> Manifest:
-    url = names.peer_url(inputs.cluster, inputs.namespace, 0, has_tls=inputs.transport.has_peer_tls)
-    args = [
-        f"--source={storage.location}",
-        f"--data-dir={_DATA_DIR}",
-        f"--name={names.pod_name(inputs.cluster, 0)}",
-        f"--initial-cluster={initial_cluster(inputs)}",
-        f"--initial-cluster-token={cluster_token(inputs.namespace, inputs.cluster, inputs.uid)}",
-        f"--initial-advertise-peer-urls={url}",
-        *storage.args,
-    ]
-    if inputs.spec.restore is not None and inputs.spec.restore.bump_revision:
-        args.append(f"--bump-revision={inputs.spec.restore.bump_revision}")
-    if inputs.spec.restore is not None and (archive := inputs.spec.restore.archive) is not None:
-        point = {"time": archive.time, "revision": archive.revision}
-        args += ["--archive", *(f"--{name}={value}" for name, value in point.items() if value is not None)]
-    if inputs.restore_sha256:
-        args.append(f"--sha256={inputs.restore_sha256}")
-    return agent_container(
-        name="restore",
+def _restorer(inputs: WorkloadInputs) -> Restorer:
+    if inputs.initial_state != STATE_NEW and inputs.in_place is None:
+        return Restorer()
+    cluster, namespace, spec = inputs.cluster, inputs.namespace, inputs.spec
+    founder = Founder(
+        spec=spec,
         image=inputs.images.agent,
-        command="restore",
-        args=args,
-        env=[*storage.env, _initial_state()],
-        mounts=[{"name": "data", "mountPath": _DATA_MOUNT}, *storage.mounts],
-        pull_policy=inputs.spec.image.pull_policy,
-        # A quota may refuse pods that name none. The member needs them later, so this costs nothing.
-        resources=_resources(inputs.spec),
+        folder=f"{namespace}/{cluster}",
+        name=names.pod_name(cluster, 0),
+        peer_url=names.peer_url(cluster, namespace, 0, has_tls=inputs.transport.has_peer_tls),
+        token=cluster_token(namespace, cluster, inputs.uid),
+        data_dir=_DATA_DIR,
+        data_mount={"name": "data", "mountPath": _DATA_MOUNT},
+        env=[_from_field("POD_NAME", "metadata.name") if inputs.in_place else _initial_state()],
     )
+    if inputs.in_place is not None:
+        return founder.in_place(inputs.in_place)
+    if spec.restore is not None and inputs.restore is not None:
+        return founder.from_bootstrap(spec.restore, inputs.restore, inputs.restore_sha256)
+    if spec.backup is not None and spec.backup.restores_itself:
+        return founder.from_newest(spec.backup, had_data=inputs.had_data)
+    return Restorer()
 
 
 def _detach_container(inputs: WorkloadInputs) -> Manifest:

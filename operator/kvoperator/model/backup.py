@@ -9,6 +9,7 @@ from kvtools.backup.schedule import NICKNAMES, Schedule
 from kvoperator.model.names import GROUP
 from kvoperator.model.places import S3Object, VolumeFile, read_folder
 from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.restore import check_archive_name
 
 __all__ = [
     "ANNOTATION_BACKUP_NOW",
@@ -45,6 +46,8 @@ class BackupSpec:
     schedule: str
     time_zone: str = "UTC"
     is_continuous: bool = False
+    restores_itself: bool = False
+    ignored_archives: tuple[str, ...] = ()
     keep_count: int | None = None
     keep_days: int | None = None
     proves: bool = True
@@ -75,11 +78,18 @@ def read_backup(
         Schedule("* * * * *", zone)
     except ValueError:
         raise SpecError(reader.path("timeZone"), zone, "a time zone such as Europe/Berlin") from None
+    if reader.boolean("autoRestore", False) and not reader.boolean("continuous", False):
+        raise SpecError(reader.path("autoRestore"), True, "set together with continuous")
+    ignored = (
+        check_archive_name(reader.path("ignoredArchives"), one) for one in reader.values("ignoredArchives")
+    )
     return BackupSpec(
         target=read_folder(reader.section("target")),
         schedule=_schedule(reader) or NICKNAMES["@daily"],
         time_zone=zone,
         is_continuous=reader.boolean("continuous", False),
+        restores_itself=reader.boolean("autoRestore", False),
+        ignored_archives=tuple(ignored),
         keep_count=_positive(retention, "count"),
         keep_days=_positive(retention, "days"),
         proves=proof.boolean("enabled", True),

@@ -32,5 +32,8 @@ class ArchiverReport:
     """The age of the oldest change that the archive may lack, if changes are archived."""
     request: str = ""
     """The last request for a snapshot that was fulfilled."""
+    other_archives: dict[str, str] = field(default_factory=dict)
+    """Name and description of each archive of the cluster's name that it doesn't continue, newest first."""
+    is_restored: bool = False
     errors: dict[str, str] = field(default_factory=dict)
     """The error of each job that keeps failing."""

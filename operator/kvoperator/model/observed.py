@@ -12,6 +12,7 @@ from typing import Any, Final, NewType
 from kvoperator.model.causes import Cause
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
+from kvoperator.model.restore import Progress, RestoreRun
 from kvoperator.model.status import Images, PreviousStatus
 from kvoperator.model.transport import ObservedTls, Transport
 from kvoperator.model.upgrade import UpgradeFacts
@@ -121,7 +122,8 @@ class ObservedPod:
     has_added_init_containers: bool = False
     """The pod has init containers that are not the operator's."""
     holds_backup: bool = False
-    """The pod mounts the volume from which its member was restored."""
+    """The pod has the volume from which its member was restored, or the archiver's identity."""
+    restore: RestoreRun = field(default_factory=RestoreRun)
     failed_restore: Mapping[str, object] | None = None
     """The init container that restores, if its last attempt has failed."""
     role: str | None = None
@@ -173,6 +175,7 @@ class ObservedClaim:
     """Where the members in its data are; see `cluster.plan.origin`."""
     cluster_name: str | None = None
     """The KVCluster that its label names."""
+    restore: Progress | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -333,6 +336,17 @@ class Observed:
 
     def claim(self, ordinal: int) -> ObservedClaim | None:
         return next((claim for claim in self.claims if claim.ordinal == ordinal), None)
+
+    @property
+    def last_restore(self) -> Progress | None:
+        """The last restore in place, as the first volume records it."""
+        claim = self.claim(0)
+        return claim.restore if claim is not None and claim.cluster_uid == self.uid else None
+
+    @property
+    def active_restore(self) -> Progress | None:
+        last = self.last_restore
+        return last if last is not None and last.is_active else None
 
     def obstacle(self, ordinal: int) -> str:
         """Why the pod doesn't run, according to Kubernetes; empty if it gives no reason."""

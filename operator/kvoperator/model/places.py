@@ -17,8 +17,10 @@ __all__ = [
     "key_secret_of",
     "kind_of",
     "read_folder",
+    "read_point",
     "read_restore",
     "read_s3_bucket",
+    "read_time",
 ]
 
 SCHEMES: Final = {"pvc": "pvc", "s3": "s3", "gcs": "gs", "azure": "az"}
@@ -63,6 +65,7 @@ class ArchiveSource:
     folder: str | None = None
     time: str | None = None
     revision: int | None = None
+    allows_earlier_users: bool = False
 
     def place(self, namespace: str, cluster: str) -> S3Object | VolumeFile:
         """By default, a cluster continues from the backups of the one that had its name."""
@@ -151,18 +154,33 @@ def read_restore(bootstrap: Reader) -> RestoreSpec | None:
 
 
 def _read_archive(restore: Reader) -> ArchiveSource | None:
-    time, revision = restore.text("time"), restore.optional_integer("revision")
+    (time, revision), allows_earlier_users = read_point(restore), restore.boolean("allowEarlierUsers", False)
     if not restore.has("archive"):
         if time is not None or revision is not None:
             raise SpecError(restore.path("archive"), None, "set if time or revision is")
         return None
-    if revision is not None and (time is not None or revision < 1):
-        raise SpecError(restore.path("revision"), revision, "at least 1, and not set together with time")
-    if time is not None and not _is_time(time):
-        raise SpecError(restore.path("time"), time, "a time with a zone, such as 2026-05-04T14:02:00Z")
     archive = restore.section("archive")
-    folder = _path(archive, "folder") or None
-    return ArchiveSource(target=read_folder(archive), folder=folder, time=time, revision=revision)
+    return ArchiveSource(
+        target=read_folder(archive),
+        folder=_path(archive, "folder") or None,
+        time=time,
+        revision=revision,
+        allows_earlier_users=allows_earlier_users,
+    )
+
+
+def read_point(reader: Reader) -> tuple[str | None, int | None]:
+    """The fields ``time`` and ``revision``."""
+    time, revision = read_time(reader, "time"), reader.optional_integer("revision")
+    if revision is not None and (time is not None or revision < 1):
+        raise SpecError(reader.path("revision"), revision, "at least 1, and not set together with time")
+    return time, revision
+
+
+def read_time(reader: Reader, name: str) -> str | None:
+    if (time := reader.text(name)) is not None and not _is_time(time):
+        raise SpecError(reader.path(name), time, "a time with a zone, such as 2026-05-04T14:02:00Z")
+    return time
 
 
 def _is_time(text: str) -> bool:

@@ -205,7 +205,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         auth_secret=read_login_secret(reader.section("auth"), cluster),
         root_secret=read_root_secret(reader.section("auth"), cluster),
         restore=read_restore(reader.section("bootstrap")),
-        backup=_backup(reader.section("backup")) if reader.has("backup") else None,
+        backup=_backup(reader) if reader.has("backup") else None,
         follow=_follow(reader) if reader.has("follow") else None,
         upgrade=read_upgrade_spec(reader.section("upgrade")),
         is_paused=reader.boolean("paused", False),
@@ -216,7 +216,10 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
     )
 
 
-def _backup(reader: Reader) -> BackupSpec:
+def _backup(spec: Reader) -> BackupSpec:
+    reader = spec.section("backup")
+    if reader.boolean("autoRestore", False) and (spec.has("bootstrap") or spec.has("follow")):
+        raise SpecError(reader.path("autoRestore"), True, "unset while bootstrap or follow is set")
     pod = read_pod(reader.section("podTemplate"))
     return read_backup(reader, pod.labels, pod.annotations, read_resources(reader.section("resources")))
 

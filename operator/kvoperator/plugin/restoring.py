@@ -1,6 +1,6 @@
-"""restore: creates a new KVCluster from a KVSnapshot or from an archive. No cluster is overwritten."""
+"""restore: creates a new KVCluster from a KVSnapshot or from an archive. For --in-place, see `in_place`."""
 
-from datetime import UTC, datetime
+from contextlib import suppress
 from typing import Final
 
 import click
@@ -10,16 +10,16 @@ from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import TIME
 
 from kvoperator.model import names
-from kvoperator.model.auth import root_secret_name
-from kvoperator.model.status import from_timestamp
+from kvoperator.model.restore import RESTORE_CONTAINER, Failure, json_object
 from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster
-from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, at
-from kvoperator.plugin.logins import login_secret
+from kvoperator.plugin.in_place import restore_in_place
+from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, Kubectl, KubectlError, at
 from kvoperator.plugin.options import completing_names
 from kvoperator.plugin.places import with_place
+from kvoperator.plugin.restore_point import check_point, point_of, with_age
 from kvoperator.plugin.session import ClusterSession, plugin_session
-from kvoperator.plugin.waiting import WaitOptions, note, waits
+from kvoperator.plugin.waiting import YES, WaitOptions, note, waits
 
 __all__ = ["restore"]
 
@@ -31,7 +31,9 @@ _FAILURES: Final = frozenset(
 
 
 @click.command("restore")
-@click.argument("new", metavar="NEW_CLUSTER")
+@click.argument("new", metavar="CLUSTER")
+@click.option("--in-place", is_flag=True, help="Take CLUSTER itself back, after saving its present state.")
+@click.option("--archive", metavar="CLUSTERID", help="With --in-place: restore from this former cluster.")
 @click.option(
     "--snapshot", metavar="NAME", help="Restore this KVSnapshot.", shell_complete=completing_names(SNAPSHOTS)
 )
@@ -50,10 +52,18 @@ _FAILURES: Final = frozenset(
     type=click.IntRange(min=1),
     help="Raise the revision by this much, for clients that remember one, such as kube-apiserver.",
 )
-@click.option("--dry-run", is_flag=True, help="Print the manifest, and create nothing.")
+@click.option(
+    "--allow-earlier-users",
+    is_flag=True,
+    help="Accept users whose access may have been withdrawn. With --in-place: take users and roles back too.",
+)
+@click.option("--dry-run", is_flag=True, help="Print the manifest or the request, and change nothing.")
+@YES
 @waits
 def restore(
     new: str,
+    in_place: bool,
+    archive: str | None,
     snapshot: str | None,
     moment: int | None,
     revision: int | None,
@@ -61,13 +71,15 @@ def restore(
     place: Json | None,
     folder: str | None,
     bump_revision: int | None,
+    allow_earlier_users: bool,
     dry_run: bool,
+    yes: bool,
     wait: WaitOptions,
 ) -> None:
-    """Create NEW_CLUSTER from a backup, with the settings of the cluster that the backup is of.
+    """Create CLUSTER from a backup, with the settings of the cluster that the backup is of.
 
     By default, this takes the latest state in that cluster's archive, or else its last KVSnapshot. The old
-    cluster stays as it is.
+    cluster stays as it is. With --in-place, CLUSTER exists, and keeps its Service, users and Secrets.
     """
     if sum(one is not None for one in (snapshot, moment, revision)) > 1 or (snapshot and place):
         raise click.UsageError(
@@ -75,16 +87,24 @@ def restore(
         )
     if bool(place) != bool(folder):
         raise click.UsageError("--from and --folder need each other")
-    point: Json = {"revision": revision} if revision else {}
-    if moment is not None:
-        in_utc = datetime.fromtimestamp(moment / 1000, UTC)
-        point["time"] = in_utc.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    session = plugin_session()
+    session, point = plugin_session(), point_of(moment, revision)
+    users = {"allowEarlierUsers": True} if allow_earlier_users else {}
+    if in_place:
+        if snapshot or place or bump_revision:
+            raise click.UsageError("--in-place takes no --snapshot, --from or --bump-revision")
+        cluster = session.choose(new)
+        if generation:
+            archive = f"{archive or cluster.status('clusterID')}/generation-{generation}"
+        chosen = {"archive": archive} if archive else {}
+        restore_in_place(cluster, {**point, **chosen, **users}, wait, yes=yes, dry_run=dry_run)
+        return
+    if archive:
+        raise click.UsageError("--archive needs --in-place")
     kubectl = session.kubectl
     kubectl.keep_context()
     if not dry_run and kubectl.find(CLUSTERS, new):
         raise CommandFailedError(
-            f"KVCluster {new} exists. A restore overwrites nothing, so choose a new name"
+            f"KVCluster {new} exists. A restore overwrites nothing, so choose a new name, or add --in-place"
         )
     source: Cluster | None
     if place:
@@ -96,32 +116,34 @@ def restore(
         source, what = _of_snapshot(session, snapshot)
     else:
         source, what = session.cluster, _latest(session.cluster, point)
+    if (generation or users) and "archive" not in what:
+        raise click.UsageError("--generation and --allow-earlier-users need an archive, not a KVSnapshot")
     if generation:
-        if "archive" not in what:
-            raise click.UsageError("--generation needs an archive, and this restores a KVSnapshot")
         what["archive"]["folder"] += f"/generation-{generation}"
     if source and "archive" in what and not place:
-        _check_window(source.status("backup") or {}, moment, revision, generation)
+        check_point(source, point, generation)
     if bump_revision:
         what["bumpRevision"] = bump_revision
-    spec = {**_settings(source), "bootstrap": {"restore": what}}
+    _create(
+        kubectl, new, {**_settings(source), "bootstrap": {"restore": what | users}}, wait, dry_run=dry_run
+    )
+
+
+def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_run: bool) -> None:
     metadata = {"name": new}
     if "namespace" in kubectl.options:
         metadata["namespace"] = kubectl.options["namespace"][0]
     manifest = {"apiVersion": names.API_VERSION, "kind": "KVCluster", "metadata": metadata, "spec": spec}
-    if source and at(spec, "auth", "managed") and not at(spec, "tls") and not at(spec, "auth", "secretName"):
-        _copy_password(source, manifest, dry_run=dry_run)
     if dry_run:
         click.echo(yaml.safe_dump(manifest, sort_keys=False), nl=False)
         return
     made = Cluster(kubectl, kubectl.create(manifest))
     note(f"Created KVCluster {made}.")
-    if wait.for_cluster(made, _is_restored):
-        click.echo(
-            f"Restored {made}. Its clients need KVUsers of their own."
-            if spec.get("auth")
-            else f"Restored {made}."
-        )
+    if done := wait.for_cluster(made, _Watch().is_restored):
+        if moment := done.status("restore", "time"):
+            note(f"Its data is of {with_age(moment)}.")
+        users = " Its clients need KVUsers of their own." if done.spec.get("auth") else ""
+        click.echo(f"Restored {made}.{users}")
 
 
 def _of_snapshot(session: ClusterSession, name: str) -> tuple[Cluster | None, Json]:
@@ -131,7 +153,7 @@ def _of_snapshot(session: ClusterSession, name: str) -> tuple[Cluster | None, Js
     if at(snapshot, "status", "phase") == "Failed":
         raise CommandFailedError(f"KVSnapshot {name} has failed: {at(snapshot, 'status', 'message')}")
     session.kubectl.options["namespace"] = (snapshot["metadata"]["namespace"],)
-    what = {"snapshotRef": {"name": name}, **_account(snapshot["spec"])}
+    what = _use(snapshot)
     if session.kvcluster:
         return session.cluster, what
     live = session.kubectl.find(CLUSTERS, snapshot["spec"]["clusterRef"]["name"])
@@ -153,34 +175,16 @@ def _latest(source: Cluster, point: Json) -> Json:
             None,
             source.status("clusterID"),
         ):
-            name = snapshot["metadata"]["name"]
-            note(f"Using KVSnapshot {name} of {at(snapshot, 'status', 'completionTime')}.")
-            return {"snapshotRef": {"name": name}, **_account(snapshot["spec"])}
+            return _use(snapshot)
     raise CommandFailedError(
         f"{source} has no spec.backup and no KVSnapshot that has succeeded. Name one with --snapshot"
     )
 
 
-def _check_window(shown: Json, moment: int | None, revision: int | None, generation: int | None) -> None:
-    """Say what the status knows about the point, before anything is created."""
-    newest = shown.get("generation", 1)
-    if generation not in (None, newest):
-        return
-    if moment is None and revision is None:
-        if generation is None and newest > 1:
-            raise CommandFailedError(
-                f"the cluster has had {newest} histories, so its latest state is ambiguous. Choose one with "
-                f"--generation; {newest} is the present one. "
-                f"To see all: kubectl kv backup list {shown.get('location')}"
-            )
-        if "latestTime" in shown:
-            note(f"The archive was last seen to end at {shown['latestTime']}.")
-    for gap in shown.get("gaps", ()):
-        # The ends are rounded outward, so the restore itself decides about their seconds.
-        if moment and from_timestamp(gap["from"]) + 1 <= moment / 1000 <= from_timestamp(gap["to"]) - 1:
-            raise CommandFailedError(
-                f"that time is in a gap of the archive. Restore {gap['from']}, {gap['to']} or a --revision"
-            )
+def _use(snapshot: Json) -> Json:
+    name, taken = snapshot["metadata"]["name"], at(snapshot, "status", "completionTime")
+    note(f"Using KVSnapshot {name}{f' of {with_age(taken)}' if taken else ''}.")
+    return {"snapshotRef": {"name": name}, **_account(snapshot["spec"])}
 
 
 def _account(spec: Json) -> Json:
@@ -192,7 +196,7 @@ def _account(spec: Json) -> Json:
 def _settings(source: Cluster | None) -> Json:
     if source is None:
         note(
-            "The backup's cluster is gone, so the new one gets default settings. If it had authentication "
+            "The backup's cluster is gone, so the new one gets default settings. If it had TLS "
             "or much data, take another cluster's settings with -c, or edit the output of --dry-run."
         )
         return {}
@@ -207,25 +211,36 @@ def _settings(source: Cluster | None) -> Json:
     return spec
 
 
-def _copy_password(source: Cluster, manifest: Json, *, dry_run: bool) -> None:
-    """Without a certificate, the operator gets into the restored data only with the old password."""
-    name = root_secret_name(manifest["metadata"]["name"])
-    if dry_run:
-        note(f"Before you apply this, copy the Secret {login_secret(source)} to {name}.")
-        return
-    source.kubectl.create(manifest, "--dry-run=server")  # leave no Secret behind if the cluster is refused
-    old = source.kubectl.find("secrets", login_secret(source) or "")
-    if old and not source.kubectl.find("secrets", name):
-        source.kubectl.create(
-            {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": old["data"]}
-        )
+class _Watch:
+    """Follows the restore of a new cluster."""
 
+    def __init__(self) -> None:
+        self._said: set[str] = set()
+        self._has_added_auth = False
 
-def _is_restored(cluster: Cluster) -> bool:
-    if cluster.reason in _FAILURES:
-        raise CommandFailedError(
-            f"the restore has failed: {for_plugin(cluster.condition('Ready').get('message', ''))}\n"
-            f"KVCluster {cluster} stays, and goes on once the cause is corrected. "
-            f"To change it: kubectl edit kvcluster {cluster.name} -n {cluster.namespace}"
-        )
-    return cluster.is_settled
+    def is_restored(self, cluster: Cluster) -> bool:
+        if not cluster.status("clusterID"):
+            self._relay_log(cluster)
+        if cluster.status("restore", "code") == Failure.NEEDS_AUTH:
+            if not at(cluster.spec, "auth", "managed") and not at(cluster.spec, "auth", "secretName"):
+                note("The backup has authentication on, so the cluster gets spec.auth.managed.")
+                cluster.patch({"spec": {"auth": {"managed": True}}})
+                self._has_added_auth = True
+            if self._has_added_auth:
+                return False
+        if cluster.reason in _FAILURES:
+            raise CommandFailedError(
+                f"the restore has failed: {for_plugin(cluster.condition('Ready').get('message', ''))}\n"
+                f"KVCluster {cluster} stays, and goes on once the cause is corrected. "
+                f"To change it: kubectl edit kvcluster {cluster.name} -n {cluster.namespace}"
+            )
+        return cluster.is_settled
+
+    def _relay_log(self, cluster: Cluster) -> None:
+        """Only the agent can read the archive. It logs the point's age before it begins, and its doubts."""
+        with suppress(KubectlError):
+            log = cluster.kubectl.run("logs", names.pod_name(cluster.name, 0), "-c", RESTORE_CONTAINER)
+            for line in log.splitlines():
+                if line not in self._said and not json_object(line):
+                    self._said.add(line)
+                    note(f"  {line}")

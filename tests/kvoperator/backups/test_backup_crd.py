@@ -55,6 +55,8 @@ BAD_SCHEDULES = (
     "spec",
     [
         backup(),
+        backup(autoRestore=True, ignoredArchives=["c0ffee", "c0ffee/generation-2"]),
+        restore(archive=ARCHIVE, allowEarlierUsers=True),
         {"backup": {"target": {"pvc": {"claimName": "disk"}}}},
         *(backup(schedule=one, proof={"schedule": one}) for one in GOOD_SCHEDULES),
         *(backup(timeZone=one) for one in ("UTC", "America/Argentina/Buenos_Aires", "Etc/GMT+5")),
@@ -80,6 +82,9 @@ def test_accepted(api_server: ApiServer, spec: dict[str, Any]) -> None:
         *((backup(timeZone=one), "backup.timeZone") for one in ("Europe/Berlim", "+02:00", "Local")),
         (backup(retention={"count": 0}), "backup.retention.count"),
         (backup(retention={"days": -1}), "backup.retention.days"),
+        (backup(autoRestore=True, continuous=False), "backup.autoRestore"),
+        (backup(autoRestore=True) | restore(archive=ARCHIVE), "backup.autoRestore"),
+        (backup(ignoredArchives=["../a"]), "backup.ignoredArchives"),
         ({"backup": {}}, "backup.target"),
         (backup(target={"s3": {"bucket": "b"}, "gcs": {"bucket": "b"}}), "backup.target"),
         (backup(target={"s3": {"bucket": "b", "prefix": "../a"}}), "backup.target.s3.prefix"),

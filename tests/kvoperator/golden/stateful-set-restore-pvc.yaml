@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: b9ff79ba16bec7ae
+    kvcluster.dev/applied-hash: a003772785ce1084
 spec:
   replicas: 1
   serviceName: demo-peers
@@ -215,6 +215,8 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: metadata.annotations['kvcluster.dev/initial-cluster-state']
+        - name: KVOPERATOR_ACCESS
+          value: none
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 4f020554bac1ab1c
+    kvcluster.dev/applied-hash: 402416ad4a292a8f
 spec:
   replicas: 1
   serviceName: demo-peers
@@ -228,6 +228,8 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: metadata.annotations['kvcluster.dev/initial-cluster-state']
+        - name: KVOPERATOR_ACCESS
+          value: none
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

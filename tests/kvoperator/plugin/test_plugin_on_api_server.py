@@ -1,6 +1,5 @@
 """`kubectl kv` with the real kubectl and API server. The tests answer in the operator's place."""
 
-import base64
 import io
 import json
 import os
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.readers import reader_labels
 from kvoperator.plugin import waiting
 from kvoperator.plugin.app import run
@@ -240,10 +240,8 @@ def test_a_timeout_says_how_to_withdraw_the_request(apps: Namespace) -> None:
     assert "kubectl annotate kvcluster demo kvcluster.dev/replace-member- " in text
 
 
-def test_a_backup_becomes_a_cluster_with_the_old_settings_and_password(apps: Namespace) -> None:
+def test_a_backup_becomes_a_cluster_with_the_old_settings(apps: Namespace) -> None:
     apps.cluster(replicas=5, auth={"managed": True})
-    password = {"password": base64.b64encode(b"old").decode()}
-    apps.create("Secret", "demo-root-applied", data=password)
     assert "Say where to store the backup" in apps.fails("backup")
 
     def finish() -> None:
@@ -257,7 +255,6 @@ def test_a_backup_becomes_a_cluster_with_the_old_settings_and_password(apps: Nam
     spec = apps.live("second")["spec"]
     assert spec["replicas"] == 5
     assert spec["bootstrap"]["restore"] == {"snapshotRef": {"name": "monday"}, "bumpRevision": 1000}
-    assert apps.request("GET", "secrets/second-root")["data"] == password
 
 
 def test_the_archive_of_a_lost_cluster_is_restored_to_a_time(apps: Namespace) -> None:
@@ -277,6 +274,42 @@ def test_the_archive_of_a_lost_cluster_is_restored_to_a_time(apps: Namespace) ->
         },
         "time": "2026-12-24T14:02:00.000Z",
     }
+
+
+def test_a_backup_with_authentication_gets_a_managed_password(apps: Namespace) -> None:
+    apps.succeeds(
+        "restore second --from pvc://files --folder old/demo --allow-earlier-users",
+        lambda: apps.report("second", serves=False, reason="RestoreFailed", restore={"code": "NeedsAuth"}),
+        lambda: apps.report("second", restore=None),
+    )
+    spec = apps.live("second")["spec"]
+    assert (spec["auth"]["managed"], spec["bootstrap"]["restore"]["allowEarlierUsers"]) == (True, True)
+
+
+def test_a_restore_in_place_changes_no_spec_and_reports_its_own_result(apps: Namespace) -> None:
+    apps.cluster(backup={"target": {"pvc": {"claimName": "files"}}})
+    apps.report(clusterID="1f", backup={"latestTime": "2020-01-01T00:00:00Z"}, restore={"phase": "Restored"})
+    assert "days ago.\nWarning: later writes may be missing" in apps.succeeds("restore second --dry-run")
+    assert "a time, a revision or an archive" in apps.fails("restore demo --in-place --yes")
+    command = "restore demo --in-place --time 2020-01-01T00:00:00Z"
+    assert "add --yes" in apps.fails(command)
+
+    def answer(**restore: object) -> None:
+        request = short_hash(apps.live()["metadata"]["annotations"]["kvcluster.dev/restore"])
+        apps.report(restore={"request": request, **restore})
+
+    def back_up() -> None:
+        conditions = apps.live()["status"]["conditions"]
+        conditions.append({**conditions[0], "type": "BackupReady"})
+        apps.report(clusterID="2f", backup={"folder": "apps/demo/2f"}, conditions=conditions)
+
+    assert "not restored: no room" in apps.fails(
+        f"{command} -y", lambda: answer(phase="Failed", error="no room")
+    )
+    result = {"time": "2020-01-01T00:00:00Z", "revision": 9, "savedArchive": "1f", "savedRevision": 5}
+    text = apps.succeeds(f"{command} -y", lambda: answer(phase="Restored", **result), back_up)
+    assert "restore demo --in-place --archive 1f" in text
+    assert apps.live()["metadata"]["generation"] == 1
 
 
 def test_a_restore_is_refused_in_a_gap_and_if_its_generation_is_open(apps: Namespace) -> None:

@@ -54,9 +54,9 @@ spec:
                 || (has(oldSelf.status) && has(oldSelf.status.clusterID))
               message: "bootstrap can't be changed or removed before the restore has finished: the cluster would begin empty"
             - rule: >-
-                !has(self.spec.bootstrap) || (has(oldSelf.spec.bootstrap) && (self.spec.bootstrap == oldSelf.spec.bootstrap
+                !has(self.spec.bootstrap) || (has(oldSelf.spec.bootstrap) && self.spec.bootstrap == oldSelf.spec.bootstrap)
                 || (has(oldSelf.status) && !has(oldSelf.status.clusterID) && has(oldSelf.status.conditions)
-                && oldSelf.status.conditions.exists(c, c.reason == 'RestoreFailed'))))
+                && oldSelf.status.conditions.exists(c, c.reason == 'RestoreFailed'))
               fieldPath: .spec.bootstrap
               message: "bootstrap can't be changed unless the restore has failed: it only matters when the cluster is created"
             - rule: >-
@@ -71,6 +71,11 @@ spec:
               message: >-
                 follow can't be removed before the promotion: the cluster would accept no writes. Set follow.promote, or
                 delete the cluster
+            - rule: >-
+                !has(self.spec.backup) || !has(self.spec.backup.autoRestore) || !self.spec.backup.autoRestore
+                || !(has(self.spec.bootstrap) || has(self.spec.follow))
+              fieldPath: .spec.backup.autoRestore
+              message: "set autoRestore only once bootstrap and follow are removed: each says what the cluster begins with"
             - rule: "!has(self.spec.follow) || !has(self.spec.bootstrap)"
               fieldPath: .spec.follow
               message: "set follow or bootstrap, not both: only a cluster that begins empty can follow"
@@ -948,7 +953,27 @@ spec:
                   description: >-
                     Backups that run by themselves, in the pod NAME-archiver-0. By default, there are none. Removing this
                     section, or the cluster, deletes no backup.
+                  x-kubernetes-validations:
+                    - rule: "!has(self.autoRestore) || !self.autoRestore || (has(self.continuous) && self.continuous)"
+                      fieldPath: .autoRestore
+                      message: "autoRestore needs continuous: only such an archive shows whether its cluster still runs"
                   properties:
+                    autoRestore:
+                      type: boolean
+                      description: >-
+                        If the cluster has no volumes, it restores the newest history of its namespace and name in the
+                        target, at a higher revision. It begins empty only if there is none. The default is false.
+                    ignoredArchives:
+                      type: array
+                      maxItems: 100
+                      description: >-
+                        Archives of former clusters of this name that autoRestore leaves out, and that cause no warning.
+                        By default, all count.
+                      items:
+                        type: string
+                        maxLength: 400
+                        pattern: '^\w[\w.-]*(/generation-[1-9]\d*)?$'
+                        description: CLUSTERID or CLUSTERID/generation-N, as the status names it.
                     schedule:
                       type: string
                       maxLength: 100
@@ -1544,6 +1569,11 @@ spec:
                           format: int64
                           minimum: 1
                           description: "With archive: restore this revision, instead of a time."
+                        allowEarlierUsers:
+                          type: boolean
+                          description: >-
+                            With archive: if the users of that point are unknown, take earlier ones, whose access may have
+                            been withdrawn. The default is false.
                         bumpRevision:
                           type: integer
                           format: int64
@@ -1992,6 +2022,20 @@ spec:
                       type: string
                       format: date-time
                       description: When these fields were updated.
+                restore:
+                  type: object
+                  description: The last restore, or the one under way.
+                  properties:
+                    phase: {type: string, description: "Restored or Failed. Before that, in place: Gathering, Stopping, Preparing, Swapping."}
+                    request: {type: string, description: Hash of the last annotation kvcluster.dev/restore that was answered.}
+                    archive: {type: string, description: The archive that was restored.}
+                    archiveEnd: {type: string, description: The last time in that archive.}
+                    time: {type: string, description: "When the last restored write was made, or its snapshot was taken."}
+                    revision: {type: integer, format: int64, description: The revision at which the restored cluster began.}
+                    savedArchive: {type: string, description: The archive that ends with the state before a restore in place.}
+                    savedRevision: {type: integer, format: int64, description: The revision of that state.}
+                    error: {type: string, description: Why the restore has failed or was refused.}
+                    code: {type: string, description: "For some errors: NeedsAuth or HasData."}
                 follow:
                   type: object
                   required: [phase]

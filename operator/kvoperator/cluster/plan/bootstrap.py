@@ -94,7 +94,7 @@ def record_cluster_id(context: Context) -> Decision | None:
             f"kubectl logs {pod.name} -n {observed.namespace}"
         )
     state = observed.obstacle(0) or observed.member_problem or default
-    restoring = context.spec.restore is not None
+    restoring = context.spec.restore is not None or (pod is not None and pod.restore.is_running)
     return wait(
         f"waiting for the first member: {state}",
         reason=Reason.RESTORING if restoring else Reason.BOOTSTRAPPING,

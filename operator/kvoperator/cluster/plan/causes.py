@@ -15,6 +15,7 @@ from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.readers import ReadersCondition
+from kvoperator.model.restore import ARCHIVE_CONDITION
 from kvoperator.model.status import from_timestamp
 from kvoperator.model.units import UnitsCondition
 from kvoperator.model.users import UsersCondition, UsersReason
@@ -23,7 +24,14 @@ __all__ = ["with_cause"]
 
 
 _WARNINGS: Final = frozenset(
-    {*CertificateCondition, *ConsentCondition, *UnitsCondition, *UsersCondition, BACKUP_CONDITION}
+    {
+        *CertificateCondition,
+        *ConsentCondition,
+        *UnitsCondition,
+        *UsersCondition,
+        BACKUP_CONDITION,
+        ARCHIVE_CONDITION,
+    }
 )
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
 _ISSUERS: Final = ("CertificatesIssued", "IssuerReady")

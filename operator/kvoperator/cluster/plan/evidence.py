@@ -49,7 +49,7 @@ def why_unused(context: Context, claim: ObservedClaim) -> str:
 def _problem(context: Context, action: Action) -> str | None:
     match action:
         case ScaleWorkload():
-            if action.replicas >= action.before or _is_recovering(context):
+            if action.replicas >= action.before or _is_recovering(context) or context.observed.active_restore:
                 return None
             if action.replicas == 0 and context.spec.is_hibernated:
                 return None  # all members and volumes stay

@@ -8,11 +8,14 @@ restore. Older backups lack the marks, so other evidence counts too.
 from dataclasses import replace
 from typing import Final
 
+from kvnode.status import ReasonCode
+
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim
 from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, ObservedPod
+from kvoperator.model.refusals import find_reason
 from kvoperator.model.status import PreviousStatus, parse_id
 
 __all__ = ["DETACHED", "ELSEWHERE", "home_of", "is_copy", "mark_homes", "set_home", "without_original"]
@@ -61,7 +64,9 @@ def is_copy(observed: Observed) -> bool:
 def _refuses_copy(pod: ObservedPod) -> bool:
     """Whether the member has found the addresses of another cluster in its data."""
     ended = None if pod.is_running else pod.last_exit
-    return ended is not None and ended.code == ExitCode.FOREIGN_DATA and "--peer-domain" in ended.message
+    if ended is None or ended.code != ExitCode.FOREIGN_DATA:
+        return False
+    return find_reason(ReasonCode.COPIED_DATA, ended.last_line or ended.message) is not None
 
 
 def without_original(observed: Observed) -> Observed:

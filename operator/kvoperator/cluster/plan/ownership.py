@@ -16,6 +16,7 @@ from kvoperator.model.status import parse_id
 
 __all__ = [
     "adopt_volumes",
+    "former_id",
     "refuse_foreign_objects",
     "replace_restored_workload",
     "wait_for_restore",
@@ -70,7 +71,7 @@ def adopt_volumes(context: Context) -> Decision | None:
 
 def _adopt_restored_volumes(observed: Observed) -> Decision | None:
     """Take over the volumes that were restored with this KVCluster from a backup. Some may appear late."""
-    identity = _identity(observed)
+    identity = former_id(observed)
     # Volumes that are being deleted belong to a cluster that was deleted with its data.
     if identity is None or any(claim.is_terminating for claim in observed.claims):
         return None
@@ -80,7 +81,7 @@ def _adopt_restored_volumes(observed: Observed) -> Decision | None:
     return _adopt_next(replace(observed, claims=tuple(late)), identity)
 
 
-def _identity(observed: Observed) -> str | None:
+def former_id(observed: Observed) -> str | None:
     """The cluster ID that the KVCluster's annotation names. A restored backup still has it.
 
     It counts only in the same namespace. Elsewhere, the members on these volumes would look for each other at
@@ -143,7 +144,8 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
         foreign = [claim for claim in observed.claims if claim.cluster_uid != observed.uid]
         if foreign:
             return wait(_foreign_volumes(observed, foreign), reason=Reason.FOREIGN_VOLUME)
-        if not observed.claims and observed.status.cluster_id is None and _identity(observed) is not None:
+        is_lost = not observed.claims and observed.status.cluster_id is None and former_id(observed)
+        if is_lost and not (context.spec.backup and context.spec.backup.restores_itself):
             # Perhaps a backup is still being restored. A new cluster would create empty volumes with the same
             # names.
             message = (

@@ -17,6 +17,7 @@ from kvoperator.cluster.plan import (
     drain,
     evidence,
     hibernation,
+    in_place,
     marks,
     membership,
     origin,
@@ -42,6 +43,7 @@ from kvoperator.cluster.plan.decision import (
 )
 from kvoperator.cluster.plan.defaults import with_defaults
 from kvoperator.cluster.plan.report import report
+from kvoperator.cluster.plan.restore_report import with_restore
 from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.cluster.plan.view import view_of
 from kvoperator.cluster.plan.workload import apply_workload
@@ -118,6 +120,7 @@ _GATES: Final[tuple[_Rule, ...]] = (
 
 # The serial lane. The order matters.
 _RULES: Final[tuple[_Rule, ...]] = (
+    in_place.restore_in_place,
     hibernation.hibernate,
     # These rules need no quorum. Some of them may restore it.
     apply_workload,
@@ -197,12 +200,13 @@ def plan(
     else:
         is_brief = bool(changes) and decision.cluster_id is None and operation == before.operation
         is_brief = is_brief and decision.upgrade is KEEP
+    status = report(context, shown, operation, conditions, {**before.sections, **sections})
     return Plan(
         action=decision.action,
         changes=changes,
         admits_lanes=decision.admits_lanes,
         is_brief=is_brief and all(change.is_brief for change in changes.values()),
-        status=report(context, shown, operation, conditions, {**before.sections, **sections}),
+        status=with_restore(context, shown, status),
         reason=shown.reason,
         message=shown.message,
         requeue_after_s=min(
@@ -249,6 +253,7 @@ def context_of(
     if origin.is_copy(observed):
         observed = origin.without_original(observed)
     else:
+        observed = in_place.with_restored_id(observed)
         observed = recovery.without_finished_recovery(observed)
         observed = recovery.with_forgotten_recovery(observed, now_s, spec.progress_deadline_s)
     observed = hibernation.with_new_deadlines(spec, observed, now_s)
@@ -277,7 +282,16 @@ def context_of(
         recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
         restore=None if source is None else storage_of(source, is_read_only=True),
         restore_sha256=sha256,
+        had_data=ownership.former_id(observed) is not None,
     )
+    if (progress := observed.active_restore) is not None:
+        inputs = replace(
+            inputs,
+            # The agent from the time when the cluster was created may not know how to restore in place.
+            images=replace(images, agent=observed.default_images.agent),
+            replicas=workload.replicas if workload is not None else 0,
+            in_place=progress,
+        )
     if (chosen := copies.chosen_claim(observed)) is not None:
         inputs = replace(
             inputs,

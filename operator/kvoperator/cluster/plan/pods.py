@@ -46,7 +46,7 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
         if pod.waiting_reason == "ContainerCreating" and pod.last_exit is not None:
             is_stuck = False  # its node has restarted, and the member comes back by itself
         if _has_corrected_restore(context, pod):
-            why = "its restore has failed, and spec.bootstrap has changed"
+            why = "its restore has failed, and the spec has changed"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
         if is_stuck and context.is_outdated(pod):
             why = f"its spec is outdated, and its member doesn't run ({pod.waiting_reason})"
@@ -58,11 +58,12 @@ def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
     workload: Any = context.observed.children.get(ChildKind.STATEFUL_SET)
     if pod.failed_restore is None or pod.is_running or workload is None:
         return False
+    containers = workload["spec"]["template"]["spec"].get("initContainers") or ()
+    wanted = next((one for one in containers if one["name"] == "restore"), None)
     # Not the image: a policy may rewrite it in every pod.
-    return any(
-        drift({key: one.get(key) for key in ("args", "env")}, pod.failed_restore) is not None
-        for one in workload["spec"]["template"]["spec"].get("initContainers") or ()
-        if one["name"] == "restore"
+    return (
+        wanted is None
+        or drift({key: wanted.get(key) for key in ("args", "env")}, pod.failed_restore) is not None
     )
 
 

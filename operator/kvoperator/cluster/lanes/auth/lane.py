@@ -86,7 +86,7 @@ async def _find_logins(context: Context, tools: Tools, secrets: plan.RootSecrets
 
 
 async def _passwords_of_source(context: Context, tools: Tools) -> list[str]:
-    """Restored data has the password of the cluster that the snapshot was taken from."""
+    """An agent before version 0.3.0 leaves restored data with the password of the snapshot's cluster."""
     restore, namespace = context.spec.restore, context.observed.namespace
     if restore is None or restore.snapshot_name is None or context.observed.membership is not None:
         return []

@@ -10,6 +10,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, STATEFUL_SETS
 from kvoperator.clients.pod_state import PodState
+from kvoperator.cluster.lanes.backup.others import ArchiveCondition, archive_conditions
 from kvoperator.cluster.lanes.backup.plan import Action, Apply, Delete, Found, archiver_of, changes, is_own
 from kvoperator.cluster.lanes.backup.report import BackupCondition, report
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
@@ -53,7 +54,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_asked)
     return Proposal(
         changes=wanted,
-        conditions=(shown.condition,),
+        conditions=(shown.condition, *archive_conditions(context, found.report)),
         sections={"backup": shown.status or None},
         requeue_after_s=_LOOK_AGAIN_S if is_busy or wanted else inf,
     )
@@ -123,4 +124,6 @@ async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event
     return []
 
 
-LANE: Final[Lane[Action]] = Lane(propose_live=_propose, act=_act, conditions=(BackupCondition.READY,))
+LANE: Final[Lane[Action]] = Lane(
+    propose_live=_propose, act=_act, conditions=(BackupCondition.READY, *ArchiveCondition)
+)

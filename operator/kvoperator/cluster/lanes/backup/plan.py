@@ -16,6 +16,7 @@ from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.follow import awaits_fill
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.places import VolumeFile
+from kvoperator.model.restore import Phase
 from kvoperator.model.status import OperationType
 
 __all__ = [
@@ -82,6 +83,8 @@ def archiver_of(context: Context) -> Archiver | None:
 
 def is_suspended(context: Context) -> bool:
     """A recovery may take revisions back. The archiver looks for that when it starts."""
+    if (restore := context.observed.active_restore) is not None and restore.phase is not Phase.GATHERING:
+        return True
     operation = context.operation
     return context.spec.is_hibernated or (operation is not None and operation.type is OperationType.RECOVER)
 

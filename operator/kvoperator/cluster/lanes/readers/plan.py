@@ -88,6 +88,7 @@ class Readers:
         must_stop = (
             spec.is_hibernated
             or is_recovering
+            or observed.active_restore is not None
             or is_copy(observed)
             or context.initial_state != STATE_EXISTING
         )

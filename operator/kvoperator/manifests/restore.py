@@ -1,0 +1,144 @@
+"""The init containers that restore the first member's data, and what their pod needs."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvoperator.manifests.agent import AgentStorage, agent_container, secret_env, storage_of
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.model import names, restore
+from kvoperator.model.backup import BackupSpec
+from kvoperator.model.places import RestoreSpec, below
+from kvoperator.model.restore import Access, Phase, Progress, parse_request
+from kvoperator.model.spec import ClusterSpec
+
+__all__ = ["Founder", "Restorer"]
+
+_HOLD_GRACE_S: Final = 3
+"""As a container's first process, `sleep` ignores SIGTERM. The agent needs this long to delete its work."""
+
+
+@dataclass(frozen=True, slots=True)
+class Restorer:
+    """What a pod template gets for a restore."""
+
+    containers: Sequence[Manifest] = ()
+    volumes: Sequence[Manifest] = ()
+    identity: BackupSpec | None = None
+    """The pod reaches the store as the archiver does."""
+    step: Phase | None = None
+
+    def finish(self, template: Manifest) -> Manifest:
+        """The template, with the settings that come before the user's."""
+        pod, labels = dict(template["spec"]), template["metadata"]["labels"]
+        annotations = dict(template["metadata"]["annotations"])
+        if (backup := self.identity) and (backup.service_account or backup.labels or backup.annotations):
+            pod["serviceAccountName"] = backup.service_account or pod["serviceAccountName"]
+            labels = {**backup.labels, **labels}
+            annotations = {**backup.annotations, **annotations, restore.ANNOTATION_BORROWS_IDENTITY: "true"}
+        if self.step is not None:
+            annotations[restore.ANNOTATION_RESTORE_STEP] = self.step.value
+        if self.step is Phase.PREPARING:
+            pod["terminationGracePeriodSeconds"] = _HOLD_GRACE_S
+        return {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Founder:
+    """The member that gets the restored data. The others copy it."""
+
+    spec: ClusterSpec
+    image: str
+    folder: str
+    """NAMESPACE/NAME."""
+    name: str
+    peer_url: str
+    token: str
+    data_dir: str
+    data_mount: Manifest
+    env: Sequence[Manifest]
+
+    def from_bootstrap(self, wanted: RestoreSpec, storage: AgentStorage, sha256: str | None) -> Restorer:
+        args = _flags(bump_revision=wanted.bump_revision)
+        if (archive := wanted.archive) is not None:
+            args += _flags(archive=True, time=archive.time, revision=archive.revision)
+            args += _flags(allow_earlier_users=archive.allows_earlier_users)
+        return Restorer([self._restore(storage, args + _flags(sha256=sha256))], storage.volumes)
+
+    def from_newest(self, backup: BackupSpec, *, had_data: bool) -> Restorer:
+        place = below(backup.target, self.folder)
+        # It writes only an empty file. The member must start again even if the Secrets are gone.
+        storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
+        return Restorer([self._restore(storage, _newest(backup, had_data))], storage.volumes, backup)
+
+    def in_place(self, progress: Progress) -> Restorer:
+        if progress.phase is Phase.SWAPPING:
+            args = _flags(data_dir=self.data_dir, cluster_id=progress.new_id)
+            return Restorer([self._container(restore.SWAP_CONTAINER, "swap", args)], step=progress.phase)
+        if progress.phase is not Phase.PREPARING or (backup := self.spec.backup) is None:
+            return Restorer()
+        args = _newest(backup, had_data=True)
+        if progress.request:
+            asked = parse_request(progress.request)
+            args = _flags(cluster_id=asked.cluster_id, time=asked.time, revision=asked.revision)
+            args += _flags(history=asked.archive, allow_earlier_users=asked.allows_earlier_users)
+        storage = storage_of(below(backup.target, self.folder), is_read_only=False)
+        # The same point may be restored twice, and each result needs its own cluster ID.
+        prepare = replace(self, token=f"{self.token}/{progress.since_s}")._restore(storage, args)
+        # Added here, because `agent_container` keeps the kubelet from replacing variables.
+        prepare["args"].append("--in-place=$(POD_NAME)")
+        # No member may run on the data once it is saved.
+        hold = {**self._container(restore.HOLD_CONTAINER, "", ["3650d"]), "command": ["sleep"]}
+        return Restorer([prepare, hold], storage.volumes, backup, progress.phase)
+
+    def _restore(self, storage: AgentStorage, more: Sequence[str]) -> Manifest:
+        args = _flags(
+            source=storage.location,
+            data_dir=self.data_dir,
+            name=self.name,
+            initial_cluster=f"{self.name}={self.peer_url}",
+            initial_cluster_token=self.token,
+            initial_advertise_peer_urls=self.peer_url,
+        )
+        args += [*storage.args, *more]
+        env = [*storage.env, *self.env, *_access_env(self.spec)]
+        return self._container(restore.RESTORE_CONTAINER, "restore", args, env, storage.mounts)
+
+    def _container(
+        self,
+        name: str,
+        command: str,
+        args: Sequence[str],
+        env: Sequence[Manifest] = (),
+        mounts: Sequence[Manifest] = (),
+    ) -> Manifest:
+        return agent_container(
+            name=name,
+            image=self.image,
+            command=command,
+            args=args,
+            env=env,
+            mounts=[self.data_mount, *mounts],
+            pull_policy=self.spec.image.pull_policy,
+            # A quota may refuse pods that name none. The member needs them later, so this costs nothing.
+            resources={key: dict(value) for key, value in self.spec.resources.items()},
+        )
+
+
+def _flags(**values: object) -> list[str]:
+    """The flags of the values that are set."""
+    given = {name.replace("_", "-"): value for name, value in values.items() if value}
+    return [f"--{name}" if value is True else f"--{name}={value}" for name, value in given.items()]
+
+
+def _newest(backup: BackupSpec, had_data: bool) -> list[str]:
+    return [*_flags(newest=True, had_data=had_data), *(f"--ignore={one}" for one in backup.ignored_archives)]
+
+
+def _access_env(spec: ClusterSpec) -> list[Manifest]:
+    if spec.auth_secret is None:
+        return [] if spec.tls is not None else [{"name": restore.ACCESS, "value": Access.NONE.value}]
+    access = Access.LOGIN if spec.root_secret is None else Access.MANAGED
+    keys = {names.AUTH_USER: "username", names.AUTH_PASSWORD: "password"}
+    login = secret_env(spec.auth_secret, keys, is_optional=True)
+    return [{"name": restore.ACCESS, "value": access.value}, *login]

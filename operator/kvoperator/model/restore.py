@@ -1,0 +1,176 @@
+"""Restores of a cluster that exists: the request, its progress, and what the agent is told and answers."""
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final
+
+from kvoperator.model.names import GROUP
+from kvoperator.model.places import read_point, read_time
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = [
+    "ACCESS",
+    "ANNOTATION_BORROWS_IDENTITY",
+    "ANNOTATION_RESTORE",
+    "ANNOTATION_RESTORE_STEP",
+    "ARCHIVE_CONDITION",
+    "HOLD_CONTAINER",
+    "RESTORE_CONTAINER",
+    "SWAP_CONTAINER",
+    "Access",
+    "Failure",
+    "Phase",
+    "Progress",
+    "RestoreRequest",
+    "RestoreRun",
+    "age_text",
+    "check_archive_name",
+    "json_object",
+    "parse_progress",
+    "parse_request",
+]
+
+ANNOTATION_RESTORE: Final = f"{GROUP}/restore"
+"""On a KVCluster: a `RestoreRequest`. On its first volume claim: the `Progress`. Both are JSON."""
+ANNOTATION_RESTORE_STEP: Final = f"{GROUP}/restore-step"
+"""On a pod: the phase for which it was made."""
+ANNOTATION_BORROWS_IDENTITY: Final = f"{GROUP}/borrows-identity"
+"""On a member's pod that has the archiver's service account or labels. It is replaced after the restore."""
+ARCHIVE_CONDITION: Final = "ArchiveContinued"
+RESTORE_CONTAINER: Final = "restore"
+HOLD_CONTAINER: Final = "restore-hold"
+SWAP_CONTAINER: Final = "restore-swap"
+ACCESS: Final = "KVOPERATOR_ACCESS"
+"""The variable with the `Access`. It is no flag, because a cluster keeps the agent that it was made with."""
+
+
+class Access(StrEnum):
+    """How the operator will get into the restored data. If it has only a certificate, the agent gets none."""
+
+    MANAGED = "managed"
+    LOGIN = "login"
+    NONE = "none"
+
+
+class Failure(StrEnum):
+    """The agent's errors that a program acts on."""
+
+    NEEDS_AUTH = "NeedsAuth"
+    HAS_DATA = "HasData"
+
+
+class Phase(StrEnum):
+    GATHERING = "Gathering"
+    STOPPING = "Stopping"
+    PREPARING = "Preparing"
+    SWAPPING = "Swapping"
+    RESTORED = "Restored"
+    FAILED = "Failed"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreRequest:
+    """With the cluster's ID and an expiry, a request that stays in Git or in a backup never runs again."""
+
+    cluster_id: str
+    expires: str
+    time: str | None = None
+    revision: int | None = None
+    archive: str | None = None
+    allows_earlier_users: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    request: str
+    """The annotation's text. It is empty if `backup.autoRestore` has begun the restore."""
+    former_id: str
+    phase: Phase
+    since_s: int
+    result: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def is_active(self) -> bool:
+        return self.phase not in (Phase.RESTORED, Phase.FAILED)
+
+    @property
+    def new_id(self) -> str:
+        return str(self.result.get("clusterID", ""))
+
+    def encode(self) -> str:
+        fields = {"request": self.request, "formerID": self.former_id, "since": self.since_s}
+        return json.dumps({**fields, "phase": self.phase, "result": self.result}, sort_keys=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreRun:
+    """What a pod shows of a restore."""
+
+    step: str = ""
+    is_running: bool = False
+    result: Mapping[str, Any] = field(default_factory=dict)
+    """The agent's last answer. After a failure it has ``error``."""
+
+
+def json_object(text: str) -> dict[str, Any]:
+    """Empty if the text is not a JSON object."""
+    try:
+        found = json.loads(text)
+    except (ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def parse_request(text: str) -> RestoreRequest:
+    """Raises SpecError."""
+    if not (fields := json_object(text)):
+        raise SpecError("request", None, "a JSON object with clusterID and expires")
+    reader = Reader(fields, "request")
+    (time, revision), archive = read_point(reader), reader.text("archive")
+    request = RestoreRequest(
+        cluster_id=reader.required_text("clusterID"),
+        expires=read_time(reader, "expires") or reader.required_text("expires"),
+        time=time,
+        revision=revision,
+        archive=archive and check_archive_name(reader.path("archive"), archive),
+        allows_earlier_users=reader.boolean("allowEarlierUsers", False),
+    )
+    reader.refuse_others()
+    if not (time or revision or archive):
+        raise SpecError("request", None, "given a time, a revision or an archive")
+    return request
+
+
+def parse_progress(text: str | None) -> Progress | None:
+    """None if the text is missing or invalid."""
+    if not text:
+        return None
+    fields = json_object(text)
+    try:
+        if fields["request"] != "":
+            parse_request(fields["request"])
+        return Progress(
+            request=fields["request"],
+            former_id=str(fields["formerID"]),
+            phase=Phase(fields["phase"]),
+            since_s=int(fields["since"]),
+            result=dict(fields["result"]),
+        )
+    except (KeyError, TypeError, ValueError):
+        return None
+
+
+def check_archive_name(path: str, name: object) -> str:
+    if not isinstance(name, str) or not re.fullmatch(r"\w[\w.-]*(/generation-[1-9]\d*)?", name, re.ASCII):
+        raise SpecError(path, name, "a name below NAMESPACE/NAME: CLUSTERID or CLUSTERID/generation-N")
+    return name
+
+
+def age_text(seconds: float) -> str:
+    for unit, length_s in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * length_s:
+            return f"{seconds / length_s:.0f} {unit}"
+    return f"{max(seconds, 0):.0f} s"

@@ -1,0 +1,54 @@
+"""What a cluster's status tells about a point in its archive, before a restore begins."""
+
+import time
+from datetime import UTC, datetime
+
+from kvtools.ctl.session import CommandFailedError
+
+from kvoperator.model.backup import BACKUP_CONDITION
+from kvoperator.model.restore import age_text
+from kvoperator.model.status import from_timestamp
+from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.kubectl import Json
+from kvoperator.plugin.waiting import note
+
+__all__ = ["check_point", "point_of", "with_age"]
+
+
+def point_of(moment_ms: int | None, revision: int | None) -> Json:
+    if moment_ms is None:
+        return {"revision": revision} if revision else {}
+    in_utc = datetime.fromtimestamp(moment_ms / 1000, UTC)
+    return {"time": in_utc.isoformat(timespec="milliseconds").replace("+00:00", "Z")}
+
+
+def with_age(moment: str) -> str:
+    return f"{moment}, {age_text(time.time() - from_timestamp(moment))} ago"
+
+
+def check_point(source: Cluster, point: Json, generation: int | None) -> None:
+    """Say how old the point is. Raises CommandFailedError if the archive can't have it."""
+    shown = source.status("backup") or {}
+    newest, moment_s = shown.get("generation", 1), from_timestamp(point.get("time"))
+    if moment_s:
+        note(f"The point to restore is {with_age(point['time'])}.")
+    if generation not in (None, newest):
+        return
+    if not point and generation is None and newest > 1:
+        raise CommandFailedError(
+            f"the cluster has had {newest} histories, so its latest state is ambiguous. Choose one with "
+            f"--generation; {newest} is the present one. "
+            f"To see all: kubectl kv backup list {shown.get('location')}"
+        )
+    if not moment_s and "latestTime" in shown:
+        end = f"revision {shown.get('latestRevision')} of {with_age(shown['latestTime'])}"
+        note(f"The archive was last seen to end at {end}.")
+    if not point and not source.holds(BACKUP_CONDITION):
+        problem = source.condition(BACKUP_CONDITION).get("message", "the operator has not reported on them")
+        note(f"Warning: later writes may be missing, because backups are not known to work: {problem}")
+    for gap in shown.get("gaps", ()):
+        # The ends are rounded outward, so the restore itself decides about their seconds.
+        if from_timestamp(gap["from"]) + 1 <= moment_s <= from_timestamp(gap["to"]) - 1:
+            raise CommandFailedError(
+                f"that time is in a gap of the archive. Restore {gap['from']}, {gap['to']} or a --revision"
+            )

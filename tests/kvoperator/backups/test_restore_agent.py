@@ -1,0 +1,283 @@
+"""The init containers of restores, as the operator renders them, with real members and archivers."""
+
+import argparse
+import asyncio
+import json
+import os
+import shutil
+import signal
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from kvclient.aio import Client
+from kvclient.errors import AuthenticationFailedError, CompactedError
+from kvclient.tokens import Credentials
+from kvoperator.agent import succession
+from kvoperator.agent.archiver import ArchiverService
+from kvoperator.agent.main import add_commands
+from kvoperator.manifests.agent import storage_of
+from kvoperator.manifests.restore import Founder, Restorer
+from kvoperator.model.backup_status import ArchiverReport
+from kvoperator.model.restore import Phase, Progress
+from kvoperator.model.spec import parse_cluster_spec
+from kvtest.buckets import mock_bucket, use_dummy_credentials
+from kvtest.ports import free_port
+from kvtest.processes import MemberProcess, wait_until
+from kvtools.backup.archive import Archive
+from kvtools.backup.archiver import Settings
+from kvtools.backup.verify import prove
+from kvtools.stores import Key, StoreOptions, open_store
+
+pytestmark = pytest.mark.slow
+
+TARGET = {"pvc": {"claimName": "backups"}, "encryption": {"secretName": "key"}}
+MANAGED = {"auth": {"managed": True}}
+Result = dict[str, Any]
+
+
+class Site:
+    """Stands in for the kubelet and the Secrets of the cluster apps/demo."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.archives, self.key = folder, folder / "apps/demo", Key.generate()
+        self.password, self.members = "", list[MemberProcess]()
+        self.starts = 0
+        self.lose()
+
+    def lose(self) -> None:
+        """Go on with an empty volume."""
+        for member in self.members:
+            member.kill()
+        flags = {"heartbeat-interval": "10", "election-timeout": "100", "bcrypt-cost": "4"}
+        self.member = MemberProcess(f"demo{len(self.members)}", self.folder, flags=flags)
+        self.members.append(self.member)
+
+    def founder(self, backup: dict[str, Any] | None = None, **spec: Any) -> Founder:
+        return Founder(
+            spec=parse_cluster_spec({"backup": {"target": TARGET, **(backup or {})}, **spec}, "demo"),
+            image="operator",
+            folder="apps/demo",
+            name=self.member.name,
+            peer_url=self.member.peer_url,
+            token="token",
+            data_dir=str(self.member.data_dir),
+            data_mount={},
+            env=[],
+        )
+
+    def run(self, restorer: Restorer) -> Result:
+        container, log, parser = restorer.containers[0], self.folder / "result", argparse.ArgumentParser()
+        secrets = {"key": self.key.text, "username": "root", "password": self.password}
+        line = " ".join([container["command"][-1], *container["args"]])
+        line = line.replace("/snapshots", str(self.folder)).replace("$(POD_NAME)", self.member.name)
+        add_commands(parser)
+        args = parser.parse_args(line.replace("--newest", "--newest --quiet-seconds=0").split())
+        log.touch()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(signal, "signal", lambda *_: None)
+            patch.setenv("KVOPERATOR_TERMINATION_LOG", str(log))
+            for one in container.get("env", ()):
+                patch.setenv(
+                    one["name"], one.get("value") or secrets[one["valueFrom"]["secretKeyRef"]["key"]]
+                )
+            code = args.run(args)
+        result = json.loads(log.read_text())
+        assert code == ("error" in result)
+        return result
+
+    def newest(self, *, had_data: bool = False, **spec: Any) -> Result:
+        founder = self.founder(**spec)
+        return self.run(founder.from_newest(founder.spec.backup, had_data=had_data))
+
+    def bootstrap(self, archive: str, **spec: Any) -> Result:
+        restore = {"archive": {**TARGET, "folder": f"apps/demo/{archive}"}, "bumpRevision": 1000}
+        founder = self.founder(bootstrap={"restore": restore}, **spec)
+        storage = storage_of(founder.spec.restore.archive.place("", ""), is_read_only=True)
+        return self.run(founder.from_bootstrap(founder.spec.restore, storage, None))
+
+    def step(self, phase: Phase, result: Result | None = None, **request: object) -> Result:
+        text = json.dumps({"clusterID": self.cluster_id, "expires": "2030-01-01T00:00:00Z", **request})
+        progress = Progress(
+            request=text if request else "",
+            former_id="",
+            phase=phase,
+            since_s=self.starts,
+            result=result or {},
+        )
+        return self.run(self.founder(**(MANAGED if self.password else {})).in_place(progress))
+
+    def client(self, user: str = "root", password: str = "") -> Client:
+        login = Credentials(user, password or self.password) if self.password else None
+        return Client([self.member.client_url], timeout_s=60, credentials=login)
+
+    @asynccontextmanager
+    async def serving(self) -> AsyncIterator[Client]:
+        self.starts += 1
+        self.member.start()
+        self.member.wait_serving()
+        async with self.client() as client:
+            self.cluster_id = f"{(await client.range('key')).header.cluster_id:x}"
+            yield client
+        self.member.kill()
+
+    @asynccontextmanager
+    async def archiving(self, client: Client) -> AsyncIterator[ArchiverReport]:
+        """Yield the first report. At the end, all writes are archived."""
+        service = ArchiverService(
+            client,
+            int(self.cluster_id, 16),
+            f"file://{self.archives}/{self.cluster_id}",
+            Settings(is_continuous=True, interval_s=0.05),
+            options=StoreOptions(),
+            key=self.key,
+            request_file=self.folder / "request",
+        )
+
+        async def caught_up() -> ArchiverReport:
+            revision = (await client.range("key")).header.revision
+            await asyncio.to_thread(
+                wait_until, lambda: service.report().latest_revision >= revision, what="archived"
+            )
+            return service.report()
+
+        task = asyncio.create_task(service.run("127.0.0.1", free_port()))
+        try:
+            yield await caught_up()
+            await caught_up()
+        finally:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+    async def live(self, *values: str) -> ArchiverReport:
+        async with self.serving() as client, self.archiving(client) as report:
+            for value in values:
+                await client.put("key", value)
+        self.lose()
+        return report
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    site = Site(tmp_path)
+    yield site
+    site.member.kill()
+
+
+async def value(client: Client) -> bytes:
+    return (await client.range("key")).kvs[0].value
+
+
+async def test_one_setting_serves_the_first_day_and_each_disaster(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    """https://github.com/cloudnative-pg/cloudnative-pg/issues/1424"""
+    assert "begins empty" in site.newest(**MANAGED)["skipped"]
+    assert "had data" in site.newest(had_data=True)["error"]
+    await site.live("0")
+    seen = 2
+    for life in range(3):
+        site.password = f"new-{life}"
+        assert site.newest(**MANAGED)["revision"] > seen
+        async with site.serving() as client:
+            assert await value(client) == b"%d" % min(life, 1)
+            with pytest.raises(CompactedError):
+                await client.range("key", revision=seen)
+            if life != 1:  # this one is lost before its first backup
+                async with site.archiving(client) as report:
+                    assert not report.other_archives
+                    await client.put("key", "1")
+            await client.put("key", "not archived")
+            seen = (await client.range("key")).header.revision
+        site.lose()
+    assert " old, from " in caplog.text
+
+    assert site.bootstrap(site.cluster_id)["code"] == "NeedsAuth"
+    password, site.password = site.password, "another"
+    assert site.bootstrap(site.cluster_id, auth={"secretName": "mine"})["code"] == "NeedsAuth"
+    site.password = password
+    assert site.bootstrap(site.cluster_id, auth={"secretName": "mine"})["revision"]
+
+
+async def test_a_store_in_doubt_is_not_an_empty_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_dummy_credentials(monkeypatch)
+    with mock_bucket() as bucket:
+        target = {"s3": {"bucket": "absent", "endpoint": bucket.url, "addressingStyle": "Path"}}
+        assert "absent" in site.newest(backup={"target": target})["error"]
+        target["s3"]["bucket"] = "backups"
+        assert "skipped" in site.newest(backup={"target": target})
+        bucket.files["apps/demo/monday.snapshot"] = b"data"
+        assert "monday.snapshot" in site.newest(backup={"target": target})["error"]
+
+    await site.live("a")
+    segment = max(site.archives.glob("*/*/changes/*"))
+    late = segment.rename(site.folder / "late")
+    with monkeypatch.context() as patch:
+        patch.setattr(succession, "sleep", lambda _: late.rename(segment))
+        assert "still being written" in site.newest()["error"]
+    shutil.rmtree(next(site.archives.glob("*/*/snapshots")))
+    assert "no snapshot" in site.newest()["error"]
+    assert not site.member.data_dir.exists()
+
+
+async def test_the_archiver_reports_a_predecessor_and_a_newer_archive(site: Site) -> None:
+    await site.live("a", "b")
+    first = site.cluster_id
+    report = await site.live()
+    assert (list(report.other_archives), report.is_restored) == ([first], False)
+    assert "may have lost data" in site.newest()["error"]
+    assert site.newest(backup={"ignoredArchives": [site.cluster_id]})["archive"].endswith(first)
+    shutil.rmtree(site.archives / site.cluster_id)
+    site.lose()
+
+    site.bootstrap(first)
+    assert not (await site.live("c")).other_archives
+    second = site.cluster_id
+    site.bootstrap(first)
+    report = await site.live()
+    assert (list(report.other_archives), report.is_restored) == ([second], True)
+
+
+async def test_a_restore_in_place_saves_every_write_and_can_be_undone(site: Site) -> None:
+    await site.live("first")
+    site.password, large = "secret", os.urandom(300_000)
+    site.step(Phase.SWAPPING, site.step(Phase.PREPARING))  # as after the loss of all volumes
+    async with site.serving() as client:
+        async with site.archiving(client):
+            await client.auth.add_user("leaver", "password")
+            await client.put("key", "right")
+            point = (await client.range("key")).header.revision
+            await client.put("key", "wrong")
+        await client.auth.delete_user("leaver")
+        await client.put("key", large)
+    assert site.step(Phase.PREPARING)["code"] == "HasData"
+    assert "nearest point" in site.step(Phase.PREPARING, revision=point + 100)["error"]
+    assert site.step(Phase.PREPARING, revision=point)["savedRevision"] == point + 2
+    async with site.serving() as client:  # the operator may still give up
+        assert await value(client) == large
+        await client.put("key", large + b"!")
+
+    result = site.step(Phase.PREPARING, revision=point)
+    assert site.step(Phase.PREPARING, revision=point) == result
+    assert prove(Archive(open_store(result["archive"]), site.key)).restored_revision == point + 3
+    assert "not on this volume" in site.step(Phase.SWAPPING, {"clusterID": "c0ffee"})["error"]
+    shutil.rmtree(site.member.data_dir / "log")  # as if a swap had been killed
+    for _ in range(2):
+        assert "error" not in site.step(Phase.SWAPPING, result)
+    async with site.serving() as client, site.archiving(client) as report:
+        assert (await value(client), site.cluster_id) == (b"right", result["clusterID"])
+        assert (report.other_archives, report.latest_revision > point + 3) == ({}, True)
+        with pytest.raises(AuthenticationFailedError):
+            async with site.client("leaver", "password") as leaver:
+                await value(leaver)
+
+    site.password = "changed"
+    undone = site.step(Phase.PREPARING, archive=result["savedArchive"], allowEarlierUsers=True)
+    site.step(Phase.SWAPPING, undone)
+    async with site.serving() as client:
+        assert await value(client) == large + b"!"
+    assert undone["revision"] > result["revision"]
+    assert not list(site.folder.glob("*.data.*"))

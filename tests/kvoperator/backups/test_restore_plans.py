@@ -1,0 +1,204 @@
+"""`backup.autoRestore` and restores in place, in the simulated Kubernetes."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, STATEFUL_SETS
+from kvoperator.model.names import ANNOTATION_IDENTITY
+from kvoperator.model.restore import ANNOTATION_RESTORE
+from kvtest.operator.accounts import add_user
+from kvtest.operator.archiver import BACKUP
+from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, the_cluster, turns
+from kvtest.operator.restores import RestoringWorld
+from kvtest.operator.world import NAME, NAMESPACE
+
+AUTO = {**BACKUP, "autoRestore": True}
+
+
+async def running(replicas: int = 3, seed: int = 1, **spec: Any) -> RestoringWorld:
+    world = RestoringWorld(seed, replicas=replicas, spec={"backup": AUTO, **spec})
+    await world.settle()
+    return world
+
+
+def shown(world: RestoringWorld) -> dict[str, Any]:
+    return world.status().get("restore", {})
+
+
+async def until(world: RestoringWorld, phase: str, each_turn: Callable[[], object] = tuple) -> None:
+    for _ in range(600):
+        each_turn()
+        world.commit()
+        await turns(world, 1, seconds=2)
+        if shown(world).get("phase") == phase:
+            return
+    pytest.fail(f"not {phase}: {world.describe()}")
+
+
+def forget_status(world: RestoringWorld) -> None:
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.pop("status", None))
+
+
+def first_pod(world: RestoringWorld) -> dict[str, Any]:
+    return world.kube.find(PODS, NAMESPACE, "demo-0")["spec"]
+
+
+async def test_the_operator_is_killed_after_each_step_and_everything_but_the_data_stays() -> None:
+    world = await running(auth={"managed": True}, readers=1)
+    add_user(world, "shop")
+    await turns(world, 3)
+
+    def kept() -> object:
+        secrets = {one["metadata"]["uid"]: one["data"] for one in world.kube.all(SECRETS, NAMESPACE)}
+        service = world.kube.find(SERVICES, NAMESPACE, NAME)
+        return secrets, service["metadata"]["uid"], the_cluster(world)["metadata"]["generation"]
+
+    def each_turn() -> None:
+        assert world.condition("Available")["reason"] != "QuorumLost"
+        world.restart_operator()
+
+    before, former_id = kept(), world.status()["clusterID"]
+    world.ask_for_restore()
+    await until(world, "Restored", each_turn)
+    await world.settle()
+    assert world.status()["clusterID"] == f"{world.cluster.id:x}" != former_id
+    assert kept() == before
+    forget_status(world)  # and the request is still there, as if it were in Git
+    await world.settle()
+    await turns(world, 8)
+    assert (world.swaps, len(world.voters()), shown(world)["phase"]) == (1, 3, "Restored")
+    assert world.status()["backup"]["folder"].endswith(world.status()["clusterID"])
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.nightly) for n in range(1, 12))])
+async def test_crashes_and_lost_answers_lose_no_write(seed: int) -> None:
+    world = await running((3, 1, 5)[seed % 3], seed)
+    world.ask_for_restore()
+    await until(world, "Gathering")
+    world.fault_rate = 0.03
+    # The first member falls behind, and must catch up before it is saved.
+    world._stop(world.kube.find(PODS, NAMESPACE, "demo-0")["metadata"]["uid"])
+    world.commit(400)
+    await until(world, "Restored")
+    await world.settle()
+    assert world.swaps == 1
+
+
+async def test_a_restore_outlasts_its_request_and_the_status() -> None:
+    """Flux removes what kubectl has added, and Velero restores no status."""
+    world = await running()
+    world.ask_for_restore()
+    await until(world, "Gathering")
+    annotate(world, ANNOTATION_RESTORE, "")
+    for phase in ("Stopping", "Preparing", "Swapping"):
+        await until(world, phase)
+        forget_status(world)
+    await world.settle()
+    assert (world.swaps, world.status()["clusterID"]) == (1, f"{world.cluster.id:x}")
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+async def test_after_a_failure_the_members_go_on_as_they_were(replicas: int) -> None:
+    world = await running(replicas)
+    before, world.agent_error = identities(world), "the bucket is away"
+    world.ask_for_restore()
+    await until(world, "Failed")
+    world.agent_error = ""
+    await world.settle()
+    assert (world.swaps, identities(world), shown(world)["error"]) == (0, before, "the bucket is away")
+
+
+async def test_refused_requests_stop_no_pod() -> None:
+    world = await running()
+    before = pod_uids(world)
+    for fields, cause in (
+        ({"clusterID": "c0ffee"}, "another cluster ID"),
+        ({"expires": "2020-01-01T00:00:00Z"}, "has expired"),
+        ({"expires": "2999-01-01T00:00:00Z"}, "within a day"),
+        ({"revision": None}, "a time, a revision or an archive"),
+        ({"archive": "../other"}, "request.archive"),
+        ({"tmie": "now"}, "request.tmie"),
+        ({}, "must be healthy"),
+    ):
+        if not fields:
+            lose_node(world, "demo-2")
+        world.ask_for_restore(**fields)
+        await turns(world, 2)
+        assert cause in shown(world)["error"]
+    assert pod_uids(world) == before
+
+
+async def test_a_cluster_that_loses_all_volumes_waits_for_its_bucket_and_comes_back() -> None:
+    world = await running()
+    world.agent_error = "the bucket is away"
+    for resource in (CLAIMS, PODS):
+        for one in list(world.kube.all(resource, NAMESPACE)):
+            world.kube.remove(resource, one)
+    world.processes.clear()
+    world.disks.clear()
+    await turns(world, 3, seconds=30)
+    await until(world, "Preparing")
+    await turns(world, 5, seconds=300)
+    assert world.condition("Ready")["reason"] == "RestoreFailed"
+    world.agent_error = ""
+    await world.settle()
+    assert (world.swaps, len(world.voters())) == (1, 3)
+
+
+async def test_a_volume_without_marks_is_not_taken_for_an_empty_one() -> None:
+    world = await running(1)
+    before, (claim,), (pod,) = identities(world), *(world.kube.all(one, NAMESPACE) for one in (CLAIMS, PODS))
+    world.kube.update(CLAIMS, claim, lambda one: one["metadata"].update(annotations={}))
+    world._stop(pod["metadata"]["uid"])
+    world._show_exit(pod, 1)
+    world.backoff_until[pod["metadata"]["uid"]] = float("inf")
+    await turns(world, 3, seconds=30)
+    await until(world, "Failed")
+    await world.settle()
+    assert (shown(world)["code"], identities(world)) == ("HasData", before)
+
+
+async def test_the_founder_has_the_archivers_identity_only_until_it_serves() -> None:
+    backup = {**AUTO, "podTemplate": {"spec": {"serviceAccountName": "backup"}}}
+    world = RestoringWorld(1, replicas=1, spec={"backup": backup})
+    annotate(world, ANNOTATION_IDENTITY, f"{NAMESPACE}/c0ffee")
+    world.agent_error = "the bucket is away"
+    await turns(world, 12)
+    template = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]["spec"]
+    assert (template["serviceAccountName"], world.condition("Ready")["reason"]) == ("backup", "RestoreFailed")
+    assert {"--source=s3://backups/apps/demo", "--newest", "--had-data"} <= {
+        *template["initContainers"][0]["args"]
+    }
+    world.agent_error = ""
+    await world.settle()
+    assert not first_pod(world)["initContainers"]
+
+
+async def test_adding_managed_authentication_repeats_a_failed_restore() -> None:
+    restore = {"archive": BACKUP["target"], "allowEarlierUsers": True}
+    world = RestoringWorld(1, replicas=1, spec={"bootstrap": {"restore": restore}})
+    world.agent_error = "the backup has authentication on"
+    await until(world, "Failed")
+    world.change_spec({"auth": {"managed": True}, "tls": {"managed": True}})
+    await turns(world, 10, seconds=3)
+    (container,) = first_pod(world)["initContainers"]
+    assert {"name": "KVOPERATOR_ACCESS", "value": "managed"} in container["env"]
+    assert "--allow-earlier-users" in container["args"]
+
+
+async def test_an_archive_that_is_left_behind_shows_in_kubectl_get() -> None:
+    world = await running(1, backup=BACKUP)
+    before, others = pod_uids(world), {"other_archives": {"c0ffee": "c0ffee (revisions 1 to 9)"}}
+    for overrides, reason in (
+        (others, "PredecessorArchive"),
+        ({**others, "is_restored": True}, "NewerArchive"),
+    ):
+        world.archiver.overrides = overrides
+        await turns(world, 6, seconds=3)
+        assert (world.condition("Ready")["status"], world.condition("Ready")["reason"]) == ("True", reason)
+    world.archiver.overrides = {}
+    world.change_spec({"backup": {**AUTO, "ignoredArchives": ["c0ffee"]}})
+    await turns(world, 10, seconds=3)
+    assert "--ignore=c0ffee" in world.archiver.pod(world)["spec"]["containers"][0]["args"]
+    assert (world.condition("Ready")["reason"], pod_uids(world)) == ("AllGood", before)

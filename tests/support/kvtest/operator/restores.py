@@ -1,0 +1,72 @@
+"""A simulated cluster whose pods run the init containers of a restore in place."""
+
+import json
+from typing import Any
+
+from kvoperator.clients.kube import PODS, Manifest
+from kvoperator.model.restore import ANNOTATION_RESTORE, RESTORE_CONTAINER, Phase
+from kvoperator.model.status import to_timestamp
+from kvtest.operator.mistakes import annotate
+from kvtest.operator.world import Cluster, Disk, Member, World
+
+__all__ = ["RestoringWorld"]
+
+
+class RestoringWorld(World):
+    """It checks that no data is replaced before all of its committed writes are saved."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        self.agent_error = ""
+        self.swaps = 0
+        self._saved: dict[int, int | None] = {}
+        """For each prepared cluster ID, how much of the former log was saved; None without a volume."""
+        super().__init__(*args, **options)
+
+    def ask_for_restore(self, **fields: object) -> None:
+        request = {"clusterID": self.status()["clusterID"], "expires": to_timestamp(self.now_s + 900)}
+        annotate(self, ANNOTATION_RESTORE, json.dumps({**request, "revision": 1, **fields}))
+
+    def _check_replicas(self, replicas: int) -> None:
+        if self.status().get("restore", {}).get("phase") in (None, Phase.RESTORED, Phase.FAILED):
+            super()._check_replicas(replicas)
+
+    def run_kubelet(self, pod: Manifest) -> None:
+        first, claim = next(iter(pod["spec"].get("initContainers") or ()), None), self.claim_of(pod)
+        if first is not None and claim is not None and "deletionTimestamp" not in pod["metadata"]:
+            flags, volume = dict(arg.partition("=")[::2] for arg in first["args"]), claim["metadata"]["uid"]
+            if first["command"][-1] == "swap":
+                self._swap(pod, volume, int(flags["--cluster-id"], 16))
+            elif "--in-place" in flags or (self.agent_error and self.cluster is None):
+                self._prepare(pod, self.disks[volume], flags)
+                return
+        super().run_kubelet(pod)
+
+    def _prepare(self, pod: Manifest, disk: Disk | None, flags: dict[str, str]) -> None:
+        if any(
+            not one["state"]["terminated"]["exitCode"]
+            for one in pod["status"].get("initContainerStatuses", ())
+        ):
+            return
+        if "--newest" in flags and disk is not None:
+            result = {"error": "the volume has data", "code": "HasData"}
+        elif self.agent_error:
+            result = {"error": self.agent_error}
+        else:
+            self._saved[new_id := next(self._ids)] = disk.match if disk else None
+            result = {"clusterID": f"{new_id:x}"}
+        ended = {"terminated": {"exitCode": int("error" in result), "message": json.dumps(result)}}
+        status = {"phase": "Pending", "initContainerStatuses": [{"name": RESTORE_CONTAINER, "state": ended}]}
+        self.kube.update(PODS, pod, lambda one: one.update(status=status))
+
+    def _swap(self, pod: Manifest, volume: str, new_id: int) -> None:
+        if new_id not in self._saved:
+            return
+        assert self.cluster is not None
+        saved, name = self._saved.pop(new_id), pod["metadata"]["name"]
+        self._require(not self.processes, "a former member runs beside the restored one")
+        is_safe = saved == self.cluster.committed or not any(self.disks.values())
+        self._require(is_safe, "writes are replaced that were not saved")
+        member = Member(id=next(self._ids), peer_url=self._peer_url(name), is_learner=False, name=name)
+        self.cluster = Cluster(id=new_id, members={member.id: member}, given_up=set(self.cluster.members))
+        self.disks[volume] = Disk(member_id=member.id, match=1)
+        self.swaps += 1
