@@ -75,7 +75,7 @@ async def test_the_operator_is_killed_after_each_step_and_everything_but_the_dat
 async def test_crashes_and_lost_answers_lose_no_write(seed: int) -> None:
     world = await running((3, 1, 5)[seed % 3], seed)
     world.ask_for_restore()
-    await until(world, "Gathering")
+    await turns(world, 1)
     world.fault_rate = 0.03
     # The first member falls behind, and must catch up before it is saved.
     world._stop(world.kube.find(PODS, NAMESPACE, "demo-0")["metadata"]["uid"])
