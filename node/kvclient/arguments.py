@@ -1,15 +1,18 @@
 """Checks of arguments, with errors that name the argument and say what it may be."""
 
+import inspect
 from collections.abc import Callable, Mapping
 from functools import wraps
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 __all__ = [
+    "LOCK_TIMEOUT_ADVICE",
     "NO_LEASE_YET",
     "also_named",
     "check_lease_id",
     "check_seconds",
     "check_type",
+    "check_watch",
     "one_of",
     "refusing",
     "whole_seconds",
@@ -17,6 +20,10 @@ __all__ = [
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+LOCK_TIMEOUT_ADVICE: Final = (
+    "timeout_s limits the wait; ttl_s, redis-py's timeout, frees a dead process's lock"
+)
 
 
 class _NoLeaseYet(int):
@@ -38,6 +45,13 @@ def check_seconds(name: str, value: float) -> None:
     check_type(name, value, (int, float), "a number of seconds")
     if not value >= 0:
         raise ValueError(f"{name} must be 0 or more seconds, not {value}")
+
+
+def check_watch(timeout_s: float | None, callback: object) -> None:
+    if timeout_s is not None:
+        check_seconds("timeout_s", timeout_s)
+        if callback is not None:
+            raise ValueError("give a watch either timeout_s or callback, not both")
 
 
 def whole_seconds(name: str, value: float) -> int:
@@ -92,6 +106,17 @@ def also_named(**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
                 options[names[other]] = options.pop(other)
             return function(*args, **options)
 
-        return call
+        @wraps(function)
+        async def call_async(*args: Any, **options: Any) -> Any:
+            return await cast(Any, call)(*args, **options)
+
+        # A mock with autospec copies the signature, and whether the function must be awaited.
+        is_async = inspect.iscoroutinefunction(function)
+        wrapper: Any = call_async if is_async else call
+        signature = inspect.signature(function)
+        known, kind = signature.parameters, inspect.Parameter.KEYWORD_ONLY
+        others = [known[name].replace(name=other, kind=kind) for other, name in names.items()]
+        wrapper.__signature__ = signature.replace(parameters=[*known.values(), *others])
+        return cast(Callable[P, T], wrapper)
 
     return decorate

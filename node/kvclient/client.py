@@ -1,17 +1,19 @@
-"""The asynchronous `Client`: keys, transactions and watches.  Other calls are on its attributes."""
+"""Keys, transactions and watches for asyncio.  `kvclient.aio.Client` adds what is built on them."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import copy
-from typing import Self, TypeAlias, TypeVar
+from typing import Self, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import Message
 from grpc import aio
 from kvnode.pb import kv_pb2, rpc_pb2
 
 from kvclient import methods
-from kvclient.arguments import check_lease_id, check_seconds, check_type, whole_seconds
+from kvclient.arguments import check_lease_id, check_seconds, check_type, check_watch, whole_seconds
 from kvclient.auth import AuthCalls
+from kvclient.callbacks import check_callback
+from kvclient.changes import CallingWatcher, OnChange
 from kvclient.cluster import ClusterCalls
 from kvclient.connection import ConnectionOptions, Connections
 from kvclient.endpoints import DEFAULT_ENDPOINT, parse_endpoints
@@ -19,10 +21,10 @@ from kvclient.environment import FollowedSecret, client_from_env
 from kvclient.errors import KvClientError
 from kvclient.history import HistoryCalls, When
 from kvclient.keys import KeyRange, Keys, as_bytes, as_value, key_range
-from kvclient.lease import LeaseCalls
+from kvclient.lease import HasLease, LeaseCalls
 from kvclient.maintenance import MaintenanceCalls
 from kvclient.methods import Method
-from kvclient.records import Record
+from kvclient.records import KeyValue, Record
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens
 from kvclient.txn import compare_create, compare_mod, compare_value, op_put
@@ -41,8 +43,8 @@ class Client:
     """An asynchronous client of one cluster.
 
     Calls go to one endpoint until it fails, then to the next; see `connection` for which calls may be
-    repeated.  The client connects at the first call.  Close it, or use it as an async context manager.  All
-    calls must run in one event loop.
+    repeated.  The client connects at the first call.  Close it, or use it as an async context manager.  It
+    serves one event loop at a time.
 
     Every call raises `KvClientError` or a subclass.
     """
@@ -104,7 +106,8 @@ class Client:
         """Return a client for the Secret that is mounted at ``/etc/kvcluster/client``.
 
         ``KVCLUSTER_CREDENTIALS`` names another folder.  kvctl's variables, such as ``KVCTL_ENDPOINTS``, work
-        too.  The client follows the Secret: a new password, new certificates, TLS that is turned on or off.
+        too.  The client follows the Secret: a new password, new certificates, TLS that is turned on or off,
+        a switch to a standby.
 
         Raises:
             ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
@@ -161,12 +164,12 @@ class Client:
         at: When | None = None,
         is_serializable: bool = False,
         timeout_s: float | None = None,
-    ) -> kv_pb2.KeyValue | None:
+    ) -> KeyValue | None:
         """Return the key's record now, at ``revision`` or ``at`` a time; None if the key doesn't exist."""
         response = await self.range(
             as_bytes(key), revision=revision, at=at, is_serializable=is_serializable, timeout_s=timeout_s
         )
-        return response.kvs[0] if response.kvs else None
+        return cast(KeyValue, response.kvs[0]) if response.kvs else None
 
     async def range(
         self,
@@ -237,6 +240,7 @@ class Client:
         key: str | bytes,
         value: str | bytes = b"",
         *,
+        lease: int | HasLease | None = None,
         lease_id: int = 0,
         ttl_s: int | None = None,
         prev_kv: bool = False,
@@ -248,6 +252,7 @@ class Client:
 
         With ``ttl_s``, the key gets a lease of its own, and is deleted after so many seconds.
         """
+        lease_id = lease_id if lease is None else await _id_of(lease, lease_id)
         check_lease_id(lease_id)
         request = rpc_pb2.PutRequest(
             key=as_bytes(key),
@@ -272,6 +277,7 @@ class Client:
         expected: str | bytes | Record | kv_pb2.KeyValue | None,
         value: str | bytes,
         *,
+        lease: int | HasLease | None = None,
         lease_id: int = 0,
         ttl_s: int | None = None,
         timeout_s: float | None = None,
@@ -288,6 +294,7 @@ class Client:
             condition = compare_mod(key, "=", expected.mod_revision)
         else:
             condition = compare_value(key, "=", expected)
+        lease_id = lease_id if lease is None else await _id_of(lease, lease_id)
         put = op_put(key, value, lease_id=lease_id)
 
         def write(new_lease_id: int) -> Awaitable[rpc_pb2.TxnResponse]:
@@ -351,8 +358,18 @@ class Client:
         no_puts: bool = False,
         no_deletes: bool = False,
         require_leader: bool = True,
+        timeout_s: float | None = None,
+        callback: OnChange | None = None,
     ) -> Watcher:
-        """Watch ``keys`` from now on, from ``start_revision``, or ``since`` a time; see `Watcher`."""
+        """Watch ``keys`` from now on, from ``start_revision``, or ``since`` a time; see `Watcher`.
+
+        Args:
+            timeout_s: Iteration raises TimeoutError if nothing comes for so long.  You can go on after it.
+            callback: A function or coroutine function that gets each `Change` in order, in a task of the
+                watch.  Its errors are logged.
+        """
+        check_watch(timeout_s, callback)
+        check_callback("callback", callback)
         if start_revision and since is not None:
             raise ValueError("give either start_revision or since, not both")
         wanted = key_range(keys)
@@ -369,7 +386,12 @@ class Client:
             progress_notify=progress_notify,
             filters=filters,
         )
-        return Watcher(self._connections, request, require_leader=require_leader, since=since)
+        if callback is not None:
+            watcher = CallingWatcher(self._connections, request, require_leader=require_leader, since=since)
+            return watcher.start(callback)
+        return Watcher(
+            self._connections, request, require_leader=require_leader, since=since, timeout_s=timeout_s
+        )
 
     # -- private ---------------------------------------------------------------
 
@@ -394,6 +416,12 @@ class Client:
             if is_unused:
                 with suppress(KvClientError):  # Then it expires by itself.
                     await self.lease.revoke(lease_id, timeout_s=timeout_s)
+
+
+async def _id_of(lease: int | HasLease, lease_id: int) -> int:
+    if lease_id:
+        raise TypeError("lease is another name for lease_id: give only one of them")
+    return await lease.granted_id() if isinstance(lease, HasLease) else lease
 
 
 def _is_read_only(request: rpc_pb2.TxnRequest) -> bool:

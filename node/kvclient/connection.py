@@ -100,6 +100,7 @@ class Connection:
         self._dial_timeout_s = options.dial_timeout_s
         self._channel: aio.Channel | None = None
         self._choosing = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._users = 0
         self.is_closed = False
 
@@ -114,6 +115,8 @@ class Connection:
             ClientClosedError: The connection was closed, before or during the use.
         """
         FORKS.check()
+        if self._loop is not asyncio.get_running_loop():
+            await self._adopt_loop()
         gate = self._gate
         await gate.enter()
         is_stream = False
@@ -157,6 +160,16 @@ class Connection:
             channel, self._channel = self._channel, None
             FORKS.unguarded.discard(channel)
             await channel.close()
+
+    async def _adopt_loop(self) -> None:
+        """A channel works only in the event loop that has opened it."""
+        if self._loop is not None and self._loop.is_running():
+            raise RuntimeError(
+                "this client is in use by the event loop of another thread."
+                " Give each loop its own client, or share a kvclient.sync.Client"
+            )
+        self._loop, self._choosing = asyncio.get_running_loop(), asyncio.Lock()
+        await self.disconnect()
 
     async def _current_channel(self) -> aio.Channel:
         async with self._choosing:

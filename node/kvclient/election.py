@@ -6,23 +6,26 @@ from collections.abc import AsyncGenerator
 
 from kvnode.pb import kv_pb2, rpc_pb2
 
-from kvclient.arguments import check_seconds, check_type
+from kvclient.arguments import check_seconds
 from kvclient.errors import CompactedError, KvClientError, NoLeaderError, NotElectedError
 from kvclient.keys import as_bytes, as_value, prefix
-from kvclient.queueing import Place, first_in, join, leave, wait_to_be_first
+from kvclient.queueing import Place, first_in, join, wait_to_be_first
 from kvclient.session import Session
+from kvclient.tenure import OnLost, Tenure
 from kvclient.txn import compare_create, op_put
 
 __all__ = ["Election", "NoLeaderError", "NotElectedError"]
 
 
-class Election:
-    """One session's candidacy in the election ``name``."""
+class Election(Tenure):
+    """One session's candidacy in the election ``name``.
 
-    def __init__(self, session: Session, name: str | bytes) -> None:
-        check_type("session", session, Session, "a Session, such as Session(client)")
-        self._session = session
-        self._name = as_bytes(name, "the name of an election")
+    Args:
+        on_lost: A function or coroutine function to call if it stops leading without having resigned.
+    """
+
+    def __init__(self, session: Session, name: str | bytes, *, on_lost: OnLost | None = None) -> None:
+        super().__init__(session, as_bytes(name, "the name of an election"), on_lost)
         self._place: Place | None = None
         self._waits: set[asyncio.Timeout] = set()
 
@@ -57,10 +60,11 @@ class Election:
         except BaseException as error:
             self._place = None
             with contextlib.suppress(KvClientError):
-                await leave(client, place)
+                await self._leave(place)
             if isinstance(error, TimeoutError):
                 return False
             raise
+        self._begin(place)
         return True
 
     async def proclaim(self, value: str | bytes) -> rpc_pb2.TxnResponse:
@@ -78,18 +82,20 @@ class Election:
         )
         if not response.succeeded:
             self._place = None
+            if self._held:
+                self._lose()
             raise NotElectedError("election: not leader")
         return response
 
     async def resign(self) -> None:
         """Let the next candidate lead.  Also ends a candidacy that hasn't been elected."""
-        place, self._place = self._place, None
+        place, self._place = self._place or self._held, None
         while self._waits:
             if not (wait := self._waits.pop()).expired():
                 wait.reschedule(0)
         try:
             if place is not None:
-                await leave(self._session.client, place)
+                await self._leave(place)
         except KvClientError:
             self._place = self._place or place  # so that the caller can try again
             raise

@@ -1,9 +1,11 @@
 """Leases: grant, revoke, and renewal that survives reconnects."""
 
 import asyncio
-from collections.abc import AsyncGenerator
+import time
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import AsyncExitStack, aclosing
-from typing import Final, Self
+from math import inf
+from typing import Any, Final, Protocol, Self, TypeVar, runtime_checkable
 
 from grpc import aio
 from kvnode.pb import rpc_pb2
@@ -21,7 +23,9 @@ from kvclient.errors import (
 )
 from kvclient.tokens import token_metadata
 
-__all__ = ["LeaseCalls", "LeaseKeeper", "stop_renewing"]
+__all__ = ["HasLease", "LeaseCalls", "LeaseKeeper", "in_background", "stop_renewing"]
+
+T = TypeVar("T")
 
 _BACKOFF_S: Final = 0.1
 _SHORTEST_PAUSE_S: Final = 0.5
@@ -31,14 +35,29 @@ _TOKEN_RENEWALS: Final = 3
 _GONE_TEXT: Final = "etcdserver: requested lease not found"
 
 # Event loops don't keep their tasks alive, and a program may drop a session that holds a lock.
-_renewing: Final[set[asyncio.Task[None]]] = set()
+_background: Final[set[asyncio.Task[Any]]] = set()
 
 Stream = aio.StreamStreamCall[rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse]
 
 
+@runtime_checkable
+class HasLease(Protocol):
+    """A `kvclient.aio.Lease` or a `Session`."""
+
+    async def granted_id(self) -> int: ...
+
+
+def in_background(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Start a task that nobody has to keep or to await."""
+    task = asyncio.create_task(work)
+    _background.add(task)
+    task.add_done_callback(_forget)
+    return task
+
+
 async def stop_renewing() -> None:
-    """Cancel all keepers of the running event loop."""
-    tasks = asyncio.all_tasks() & _renewing.copy()
+    """Cancel all keepers and other background tasks of the running event loop."""
+    tasks = asyncio.all_tasks() & _background.copy()
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
@@ -90,11 +109,14 @@ class LeaseCalls:
         async with aclosing(self.keep_alive(lease_id)) as renewals:
             return await anext(renewals)
 
-    async def keep_alive(self, lease_id: int) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
+    async def keep_alive(
+        self, lease_id: int, *, on_renewal: Callable[[float], None] | None = None
+    ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
         """Renew a lease after every third of its TTL, as long as the iteration continues.
 
         If an endpoint fails, this tries others until the lease may have expired.  If the loop may end
         early, wrap the iterator in ``contextlib.aclosing``, so that the stream is closed too.
+        ``on_renewal`` gets the seconds for which the lease is now certain to last.
 
         Raises:
             LeaseNotFoundError: The lease is gone.
@@ -108,6 +130,8 @@ class LeaseCalls:
                 response = await stream.renew(deadline_s)
                 # Count from before the request, so that the deadline is never after the server's.
                 deadline_s = sent_at_s + response.TTL
+                if on_renewal:
+                    on_renewal(deadline_s - loop.time())
                 yield response
                 pause_s = max(response.TTL / 3, _SHORTEST_PAUSE_S)
                 await asyncio.sleep(max(sent_at_s + pause_s - loop.time(), 0))
@@ -125,11 +149,14 @@ class LeaseKeeper:
         self.lease_id = lease_id
         self._calls = calls
         self._task: asyncio.Task[None] | None = None
+        self._expires_s = inf
 
     @property
     def is_lost(self) -> bool:
         """Whether the lease is gone, or could not be renewed in time."""
-        return self._task is not None and self._task.done()
+        # After the process was frozen or its event loop blocked, only the clock knows at once.
+        task = self._task
+        return task is not None and (task.done() or time.monotonic() > self._expires_s)
 
     async def lost(self) -> KvClientError:
         """Wait until the lease is lost and return why."""
@@ -143,9 +170,7 @@ class LeaseKeeper:
         raise RuntimeError("the keeper was closed") from error
 
     async def __aenter__(self) -> Self:
-        self._task = asyncio.create_task(self._renew_forever())
-        _renewing.add(self._task)
-        self._task.add_done_callback(_forget)
+        self._start_renewing(inf)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -153,17 +178,21 @@ class LeaseKeeper:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
+    def _start_renewing(self, expires_s: float) -> None:
+        self._expires_s = expires_s
+        self._task = in_background(self._renew_forever())
+
     async def _renew_forever(self) -> None:
-        async with aclosing(self._calls.keep_alive(self.lease_id)) as renewals:
-            async for renewal in renewals:
-                await self._after_renewal(renewal.TTL / 3)
+        async with aclosing(self._calls.keep_alive(self.lease_id, on_renewal=self._renewed)) as renewals:
+            async for _ in renewals:
+                pass
 
-    async def _after_renewal(self, pause_s: float) -> None:
-        """Use at most ``pause_s``, the time until the next renewal.  An error counts as the lease's loss."""
+    def _renewed(self, remaining_s: float) -> None:
+        self._expires_s = time.monotonic() + remaining_s
 
 
-def _forget(task: asyncio.Task[None]) -> None:
-    _renewing.discard(task)
+def _forget(task: asyncio.Task[Any]) -> None:
+    _background.discard(task)
     if not task.cancelled() and (error := task.exception()):
         without_frames(error)
 

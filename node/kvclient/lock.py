@@ -6,17 +6,17 @@ from typing import Self
 
 from kvnode.pb import rpc_pb2
 
-from kvclient.arguments import check_seconds, check_type
+from kvclient.arguments import check_seconds
 from kvclient.errors import KvClientError, LockHeldError, LockLostError, LockTimeoutError
 from kvclient.keys import as_bytes, as_text
 from kvclient.queueing import Place, join, leave, wait_to_be_first
 from kvclient.session import Session
-from kvclient.txn import compare_create
+from kvclient.tenure import OnLost, Tenure
 
 __all__ = ["LockHeldError", "LockLostError", "LockTimeoutError", "Mutex"]
 
 
-class Mutex:
+class Mutex(Tenure):
     """The lock ``name``, which is also an async context manager.
 
     The lock is lost when the session's lease expires, although the holder may still be running.  So put
@@ -26,14 +26,20 @@ class Mutex:
 
     Args:
         timeout_s: The most seconds to wait for the lock; None means no limit.
+        on_lost: A function or coroutine function to call if the lock is lost while it is held.
     """
 
-    def __init__(self, session: Session, name: str | bytes, *, timeout_s: float | None = None) -> None:
-        check_type("session", session, Session, "a Session, such as Session(client)")
+    def __init__(
+        self,
+        session: Session,
+        name: str | bytes,
+        *,
+        timeout_s: float | None = None,
+        on_lost: OnLost | None = None,
+    ) -> None:
+        super().__init__(session, as_bytes(name, "the name of a lock"), on_lost)
         if timeout_s is not None:
             check_seconds("timeout_s", timeout_s)
-        self._session = session
-        self._name = as_bytes(name, "the name of a lock")
         self._timeout_s = timeout_s
         self._turn = session.turn(self._name)
         self._place: Place | None = None
@@ -49,17 +55,9 @@ class Mutex:
         return self._place.header.revision if self._place else 0
 
     @property
-    def held_condition(self) -> rpc_pb2.Compare:
-        """A condition for transactions: this session still holds the lock.
-
-        Raises:
-            RuntimeError: The lock was not acquired, or was released.
-        """
-        if self._place is None:
-            raise RuntimeError("the lock is not held")
-        return compare_create(self._place.key, "=", self._place.create_revision)
-
-    is_held = held_condition  # its name in the first release
+    def is_held(self) -> rpc_pb2.Compare:
+        """Another name for `held_condition`."""
+        return self.held_condition
 
     async def try_lock(self) -> None:
         """Acquire the lock if it is free; don't wait for it.
@@ -73,6 +71,7 @@ class Mutex:
             await leave(client, place)
             raise LockHeldError("the lock is held by another session")
         self._place = place
+        self._begin(place)
 
     async def lock(self, *, timeout_s: float | None = None) -> None:
         """Wait for the lock.  Cancelling the wait leaves the queue.
@@ -101,6 +100,7 @@ class Mutex:
                 raise LockLostError("the session ended while it waited for the lock")
             place = Place(place.key, place.create_revision, header, True, b"")
         self._place = place
+        self._begin(place)
 
     async def unlock(self) -> None:
         """Release the lock.
@@ -113,7 +113,7 @@ class Mutex:
         if place is None:
             raise RuntimeError("the lock is not held")
         try:
-            was_held = await leave(self._session.client, place)
+            was_held = await self._leave(place)
         except KvClientError:
             self._place = self._place or place
             raise

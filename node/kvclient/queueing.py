@@ -18,7 +18,16 @@ from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import KeyRange, as_bytes, as_text, prefix
 from kvclient.txn import compare_create, op_delete, op_get, op_put
 
-__all__ = ["Place", "first_in", "join", "leave", "wait_for_older", "wait_to_be_first"]
+__all__ = [
+    "Place",
+    "find",
+    "first_in",
+    "join",
+    "leave",
+    "wait_for_older",
+    "wait_to_be_first",
+    "wait_until_gone",
+]
 
 logger = logging.getLogger(__name__)
 
@@ -102,6 +111,16 @@ async def wait_for_older(client: Client, name: str | bytes, create_revision: int
 async def wait_to_be_first(client: Client, name: str | bytes, place: Place) -> rpc_pb2.ResponseHeader | None:
     """Wait until the queue has no older key.  Return None if it doesn't have this place either."""
     await wait_for_older(client, name, place.create_revision)
+    return await find(client, place)
+
+
+async def wait_until_gone(client: Client, place: Place) -> None:
+    while header := await find(client, place):
+        await _deleted(client, place.key, header.revision + 1)
+
+
+async def find(client: Client, place: Place) -> rpc_pb2.ResponseHeader | None:
+    """Read the place's key.  Return the header of the answer, or None if the place is gone."""
     mine = await client.range(place.key)
     is_there = mine.kvs and mine.kvs[0].create_revision == place.create_revision
     return mine.header if is_there else None

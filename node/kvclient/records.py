@@ -1,13 +1,29 @@
-"""The records and changes that the synchronous client returns, without protobuf."""
+"""The records and changes that the clients return."""
 
 from dataclasses import dataclass
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from kvnode.pb import kv_pb2
 
 from kvclient.keys import as_text
 
-__all__ = ["Change", "Record"]
+__all__ = ["Change", "KeyValue", "Record"]
+
+if TYPE_CHECKING:
+
+    class KeyValue(kv_pb2.KeyValue):  # type: ignore[misc]
+        """etcd's message, with the names of `Record` that it lacks."""
+
+        @property
+        def text(self) -> str: ...
+        @property
+        def lease_id(self) -> int: ...
+
+else:
+    # Programs rely on getting the message itself, and protobuf allows no subclasses.
+    KeyValue = kv_pb2.KeyValue
+    KeyValue.text = property(lambda self: self.value.decode())
+    KeyValue.lease_id = property(lambda self: self.lease)
 
 
 @dataclass(frozen=True, slots=True)

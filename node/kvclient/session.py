@@ -1,12 +1,14 @@
 """A lease that is renewed as long as its holder lives.  Locks and elections use it."""
 
 import asyncio
+import time
+from math import inf
 from typing import Self
 from weakref import WeakValueDictionary
 
 from kvclient.arguments import NO_LEASE_YET, whole_seconds
 from kvclient.client import Client
-from kvclient.errors import KvClientError, LeaseNotFoundError, LockLostError
+from kvclient.errors import KvClientError, LeaseNotFoundError
 from kvclient.lease import LeaseKeeper
 
 __all__ = ["DEFAULT_TTL_S", "Session"]
@@ -30,8 +32,6 @@ class Session(LeaseKeeper):
     def __init__(self, client: Client, *, ttl_s: int = DEFAULT_TTL_S, lease_id: int = 0) -> None:
         super().__init__(client.lease, lease_id or NO_LEASE_YET)
         self.client = client
-        #: If set, the session is also lost when somebody deletes this key.  Each renewal checks that.
-        self._required_key = b""
         self._ttl_s = whole_seconds("ttl_s", ttl_s)
         self._is_revoked = False
         self._starting = asyncio.Lock()
@@ -41,10 +41,13 @@ class Session(LeaseKeeper):
         """Get a lease and begin to renew it, unless the session has started already."""
         async with self._starting:
             if self._task is None:
+                expires_s = inf
                 if not self.lease_id or self._is_revoked:
-                    self.lease_id = (await self.client.lease.grant(self._ttl_s)).ID
+                    sent_at_s = time.monotonic()
+                    granted = await self.client.lease.grant(self._ttl_s)
+                    self.lease_id, expires_s = granted.ID, sent_at_s + granted.TTL
                     self._is_revoked = False
-                await super().__aenter__()
+                self._start_renewing(expires_s)
 
     async def close(self) -> bool:
         """Revoke the lease.  Return False if it was lost before, or if the session was not running."""
@@ -75,16 +78,6 @@ class Session(LeaseKeeper):
     def turn(self, name: bytes) -> asyncio.Lock:
         """Return the lock that this session's tasks take for ``name``.  The cluster can't tell them apart."""
         return self._turns.setdefault(name, asyncio.Lock())
-
-    async def _after_renewal(self, pause_s: float) -> None:
-        if key := self._required_key:
-            try:
-                async with asyncio.timeout(pause_s):
-                    record = await self.client.get(key)
-            except (KvClientError, TimeoutError):
-                return  # The next renewal checks again.
-            if record is None and key is self._required_key:
-                raise LockLostError("the key of the lock or candidate was deleted")
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -59,7 +59,7 @@ class Tokens:
         self._authenticate = authenticate
         self._token = ""
         self._is_known = credentials is None
-        self._lock = asyncio.Lock()
+        self._locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
 
     async def current(self) -> str:
         """Return the token to send; empty if there is none, for example while authentication is off.
@@ -90,6 +90,13 @@ class Tokens:
                 await self._fetch()
         # With a certificate there is no token to renew, and the next attempt uses the new revision.
         return bool(self._token or (used and self.has_certificate)) or error.text == _OLD_REVISION
+
+    @property
+    def _lock(self) -> asyncio.Lock:
+        """A lock belongs to one event loop, and a client may outlive that."""
+        if (loop := asyncio.get_running_loop()) not in self._locks:
+            self._locks = {loop: asyncio.Lock()}
+        return self._locks[loop]
 
     async def _fetch(self) -> None:
         if self._latest is not None:

@@ -29,6 +29,8 @@ from kvclient.errors import (
 )
 from kvclient.history import HistoryCalls, When
 from kvclient.methods import WATCH
+from kvclient.records import Change, Record
+from kvclient.takeover import check_takeover
 from kvclient.tokens import token_metadata
 
 __all__ = ["WatchBatch", "Watcher"]
@@ -72,6 +74,11 @@ class WatchBatch:
     def is_progress(self) -> bool:
         return not self.events
 
+    @property
+    def changes(self) -> list[Change]:
+        """The events, as the synchronous client gives them."""
+        return [Change(Record.from_message(one.kv), one.type == kv_pb2.Event.DELETE) for one in self.events]
+
 
 class Watcher:
     """An async iterator of `WatchBatch`, without gaps or repetitions, until it or its client is closed.
@@ -87,6 +94,7 @@ class Watcher:
             the earliest.
         WatchCanceledError: The server refused or ended the watch, with its reason.
         ConnectionFailedError: At the start, no endpoint could be connected.
+        TimeoutError: Nothing came for ``timeout_s``.  The iteration can go on after it.
     """
 
     def __init__(
@@ -96,10 +104,14 @@ class Watcher:
         *,
         require_leader: bool,
         since: When | None = None,
+        timeout_s: float | None = None,
     ) -> None:
         self._connections = connections
         self._request = request
         self._since = since
+        self._timeout_s = timeout_s
+        self.error: KvClientError | None = None
+        """Why a watch with a callback has failed.  ``close`` raises it."""
         # With this, a member that has lost its leader ends the stream instead of sending nothing.
         self._metadata = (("hasleader", "true"),) if require_leader else ()
         self.next_revision = request.start_revision
@@ -136,7 +148,7 @@ class Watcher:
 
     async def __anext__(self) -> WatchBatch:
         try:
-            batch = await self._result(self._next_batch)
+            batch = await self._result(self._next_batch, self._timeout_s)
         except ClientClosedError:
             batch = None
         if batch is None:
@@ -170,22 +182,26 @@ class Watcher:
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision
         watcher = Watcher(self._connections, request, require_leader=bool(self._metadata), since=self._since)
-        watcher._is_closed = self._is_closed
+        watcher._is_closed, watcher._timeout_s = self._is_closed, self._timeout_s
         return watcher
 
     # -- private ---------------------------------------------------------------
 
-    async def _result(self, work: Callable[[], Coroutine[Any, Any, WatchBatch | None]]) -> WatchBatch | None:
+    async def _result(
+        self, work: Callable[[], Coroutine[Any, Any, WatchBatch | None]], timeout_s: float | None = None
+    ) -> WatchBatch | None:
         """Return the result of ``work``, or None if the watch is closed.
 
-        If the caller is cancelled, ``work`` continues, and the next call gets its result.
+        If the caller is cancelled or times out, ``work`` continues, and the next call gets its result.
         """
         if self._task is None:
             if self._is_closed:
                 return None
             self._task = asyncio.create_task(work())
         task = self._task
-        await asyncio.wait([task])
+        await asyncio.wait([task], timeout=timeout_s)
+        if not task.done():
+            raise TimeoutError(f"the watch got no change within {timeout_s} s")
         self._task = None
         return None if task.cancelled() else task.result()
 
@@ -279,6 +295,8 @@ class Watcher:
             raise
         if response.canceled or not response.created:
             raise self._cancellation(response)
+        if self.created is not None and self.created.header.cluster_id != response.header.cluster_id:
+            await check_takeover(self._connections, self.endpoint, self.next_revision - 1)
         # Only now, or the answer to ``request_progress`` could arrive before the confirmation.
         self._stream = stream
         self.created = response

@@ -12,8 +12,8 @@ import sys
 import warnings
 from collections.abc import Callable, Iterable
 from functools import partial, wraps
-from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction
-from types import FrameType
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isfunction
+from types import FrameType, FunctionType
 from typing import Any, Self
 
 from kvclient import client as asynchronous
@@ -92,18 +92,36 @@ class _Leases:
         return _guarded(self._client, getattr(self._client._aio.lease, name))
 
 
-class _Lease:
+class _LikeMethod:
+    """A descriptor that passes for the method behind it, or a mock with autospec would ask for ``self``."""
+
+    _method: Any = None
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return FunctionType if isfunction(self._method) else type(self)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._method, name)
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        return self._method(*args, **options)
+
+
+class _Lease(_LikeMethod):
     """Gives each client its `_Leases`.  Unlike a property, it lets a subclass replace them."""
+
+    _method = staticmethod(sync.Client.lease)
 
     def __get__(self, client: "Client | None", _: type) -> Any:
         return sync.Client.lease if client is None else _Leases(client)
 
 
-class _Forwarded:
+class _Forwarded(_LikeMethod):
     """An attribute that only the asynchronous client has."""
 
     def __set_name__(self, _: type, name: str) -> None:
-        self._name = name
+        self._name, self._method = name, getattr(asynchronous.Client, name, None)
 
     def __get__(self, client: "Client | None", _: type) -> Any:
         if client is None:

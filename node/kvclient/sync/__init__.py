@@ -2,55 +2,41 @@
 
     with Client("127.0.0.1:2379") as kv:
         kv.put("greeting", "hello")
-        print(kv.get("greeting").text)
+        if record := kv.get("greeting"):
+            print(record.text)
 
 Each client runs the asynchronous one in its own thread, so failover, retries and reconnects work the same.
 Several threads may use the same client, and so may forked processes.
 """
 
-import contextlib
-import os
-from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Self
 
-from kvnode.pb import kv_pb2, rpc_pb2
+from kvnode.pb import rpc_pb2
 
 from kvclient import client as asynchronous
-from kvclient.arguments import also_named, refusing
+from kvclient.arguments import LOCK_TIMEOUT_ADVICE, also_named, check_watch, refusing
+from kvclient.callbacks import check_callback
+from kvclient.changes import OnChange
 from kvclient.connection import ConnectionOptions
 from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.environment import FollowedSecret, client_from_env
-from kvclient.errors import ClientClosedError
-from kvclient.forking import FORKS
 from kvclient.history import When
 from kvclient.keys import Keys, prefix
-from kvclient.records import Change, Record
+from kvclient.records import Record
 from kvclient.session import DEFAULT_TTL_S
 from kvclient.sync.leases import Election, Lease, Lock
 from kvclient.sync.runner import Runner
+from kvclient.sync.watches import Watch
+from kvclient.tenure import OnLost
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
-from kvclient.watch import Watcher
 
 __all__ = ["Client", "Election", "Lease", "Lock", "Watch"]
 
 
-class _Closing(ABC):
-    """Base of objects that a ``with`` block closes at its end."""
-
-    @abstractmethod
-    def close(self) -> None: ...
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-
-class Client(_Closing):
+class Client:
     """A client of one cluster.  Use it in a ``with`` block, or call ``close``.
 
     Every call raises `KvClientError` or a subclass when it fails.
@@ -96,6 +82,12 @@ class Client(_Closing):
         """Close all connections.  In other threads, watches end and calls raise `ClientClosedError`."""
         self._thread.stop()
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
     def get(self, key: str | bytes, *, revision: int = 0, at: When | None = None) -> Record | None:
         """Return the record of ``key`` now, at ``revision`` or ``at`` a time; None if it doesn't exist."""
         message = self._thread.run(self._client.get(key, revision=revision, at=at))
@@ -119,21 +111,28 @@ class Client(_Closing):
         """Return the second in which a revision was made, in UTC; None if that is unknown."""
         return self._thread.run(self._client.history.time_of(revision))
 
-    @also_named(ttl="ttl_s", ex="ttl_s", lease="lease_id")
+    @also_named(ttl="ttl_s", ex="ttl_s")
     def put(
-        self, key: str | bytes, value: str | bytes, *, lease_id: int | Lease = 0, ttl_s: int | None = None
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        lease: int | Lease | None = None,
+        lease_id: int | Lease = 0,
+        ttl_s: int | None = None,
     ) -> int:
         """Write ``key``; return the store's revision.  With ``ttl_s``, the key is deleted after that time."""
-        putting = self._client.put(key, value, lease_id=_id_of(lease_id), ttl_s=ttl_s)
+        putting = self._client.put(key, value, lease_id=_id_of(lease, lease_id), ttl_s=ttl_s)
         return self._thread.run(putting).header.revision
 
-    @also_named(ttl="ttl_s", lease="lease_id")
+    @also_named(ttl="ttl_s")
     def compare_and_swap(
         self,
         key: str | bytes,
         expected: str | bytes | Record | None,
         value: str | bytes,
         *,
+        lease: int | Lease | None = None,
         lease_id: int | Lease = 0,
         ttl_s: int | None = None,
     ) -> bool:
@@ -144,7 +143,7 @@ class Client(_Closing):
                 written the key since; or None, and then the key must not exist.
         """
         return self._thread.run(
-            self._client.compare_and_swap(key, expected, value, lease_id=_id_of(lease_id), ttl_s=ttl_s)
+            self._client.compare_and_swap(key, expected, value, lease_id=_id_of(lease, lease_id), ttl_s=ttl_s)
         )
 
     def delete(self, key: str | bytes) -> bool:
@@ -164,15 +163,34 @@ class Client(_Closing):
         """Run ``success`` if every comparison holds, else ``failure``.  `kvclient.txn` builds the parts."""
         return self._thread.run(self._client.txn(compare, success, failure))
 
-    def watch(self, key: str | bytes, *, start_revision: int = 0, since: When | None = None) -> "Watch":
-        """Watch one key from now on, from an earlier revision, or ``since`` a time."""
-        return self._watch(key, start_revision, since)
+    def watch(
+        self,
+        key: str | bytes,
+        *,
+        start_revision: int = 0,
+        since: When | None = None,
+        timeout_s: float | None = None,
+        callback: OnChange | None = None,
+    ) -> Watch:
+        """Watch one key from now on, from an earlier revision, or ``since`` a time.
+
+        Args:
+            timeout_s: Iteration raises TimeoutError if no change comes for so long.  You can go on after it.
+            callback: Gets each `Change` in order, in a thread of the watch.  Its errors are logged.
+        """
+        return self._watch(key, start_revision, since, timeout_s, callback)
 
     def watch_prefix(
-        self, start: str | bytes, *, start_revision: int = 0, since: When | None = None
-    ) -> "Watch":
+        self,
+        start: str | bytes,
+        *,
+        start_revision: int = 0,
+        since: When | None = None,
+        timeout_s: float | None = None,
+        callback: OnChange | None = None,
+    ) -> Watch:
         """Watch all keys that begin with ``start``."""
-        return self._watch(prefix(start), start_revision, since)
+        return self._watch(prefix(start), start_revision, since, timeout_s, callback)
 
     @also_named(ttl="ttl_s")
     def lease(self, ttl_s: int = DEFAULT_TTL_S) -> Lease:
@@ -182,82 +200,53 @@ class Client(_Closing):
         """
         return Lease(self._thread, self._client, ttl_s)
 
-    @refusing("timeout", "timeout_s limits the wait; ttl_s, redis-py's timeout, frees a dead process's lock")
+    @refusing("timeout", LOCK_TIMEOUT_ADVICE)
     @also_named(ttl="ttl_s", blocking_timeout="timeout_s")
-    def lock(self, name: str, *, ttl_s: int = DEFAULT_TTL_S, timeout_s: float | None = None) -> Lock:
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl_s: int = DEFAULT_TTL_S,
+        timeout_s: float | None = None,
+        on_lost: OnLost | None = None,
+        raise_if_lost: bool = False,
+    ) -> Lock:
         """Return the lock ``name``, to be held in a ``with`` block, or from ``acquire`` to ``release``.
 
         Args:
             ttl_s: If this process dies, the lock is released after this time.
             timeout_s: The most seconds to wait for the lock.  ``with`` then raises `LockTimeoutError`.
+            on_lost: Is called in another thread if the lock is lost while it is held.
+            raise_if_lost: Let the end of a ``with`` block raise `LockLostError`, as ``release`` does.
         """
-        return Lock(self._thread, self._client, name, ttl_s, timeout_s)
+        return Lock(self._thread, self._client, name, ttl_s, timeout_s, on_lost, raise_if_lost)
 
     @also_named(ttl="ttl_s")
-    def election(self, name: str, *, ttl_s: int = DEFAULT_TTL_S) -> Election:
+    def election(self, name: str, *, ttl_s: int = DEFAULT_TTL_S, on_lost: OnLost | None = None) -> Election:
         """Return the election ``name``, to take part in with ``campaign``.
 
-        If this process dies while it leads, another candidate leads after ``ttl_s``.
+        If this process dies while it leads, another candidate leads after ``ttl_s``.  ``on_lost`` is called
+        in another thread if this candidate stops leading without having resigned.
         """
-        return Election(self._thread, self._client, name, ttl_s)
+        return Election(self._thread, self._client, name, ttl_s, on_lost)
 
-    def _watch(self, keys: Keys, start_revision: int, since: When | None) -> "Watch":
-        return Watch(self._thread, self._client.watch(keys, start_revision=start_revision, since=since))
-
-
-class Watch(_Closing):
-    """An iterator over changes, in order and without gaps, even if members fail.
-
-    When the constructor returns, the server has started the watch, so no later write is missed.  Iteration
-    ends when the watch or its client is closed.  In a forked child, it continues independently of the parent.
-    """
-
-    def __init__(self, thread: Runner, watcher: Watcher) -> None:
-        self._thread = thread
-        self._watcher = watcher
-        self._changes: list[Change] = []
-        self._pid = os.getpid()
-        thread.run(watcher.__aenter__())
-
-    def close(self) -> None:
-        """End the watch, from any thread."""
-        with contextlib.suppress(ClientClosedError):  # The watch has ended with its client.
-            self._thread.run(self._own_watcher().close())
-
-    def __del__(self) -> None:
-        if self._pid == os.getpid():
-            self._thread.run_later(self._watcher.close)
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> Change:
-        while not self._changes:
-            try:
-                batch = self._thread.run(_next(self._own_watcher()))
-            except ClientClosedError:
-                batch = None
-            if batch is None:
-                raise StopIteration
-            self._changes = [
-                Change(Record.from_message(event.kv), event.type == kv_pb2.Event.DELETE)
-                for event in reversed(batch)
-            ]
-        return self._changes.pop()
-
-    def _own_watcher(self) -> Watcher:
-        if self._pid != os.getpid():
-            FORKS.check()
-            self._pid, self._watcher = os.getpid(), self._watcher.continued()
-        return self._watcher
+    def _watch(
+        self,
+        keys: Keys,
+        start_revision: int,
+        since: When | None,
+        timeout_s: float | None,
+        callback: OnChange | None,
+    ) -> Watch:
+        check_watch(timeout_s, callback)
+        check_callback("callback", callback, can_await=False)
+        watcher = self._client.watch(keys, start_revision=start_revision, since=since, timeout_s=timeout_s)
+        return Watch(self._thread, watcher, callback)
 
 
-def _id_of(lease: int | Lease) -> int:
+def _id_of(lease: int | Lease | None, lease_id: int | Lease) -> int:
+    if lease is None:
+        lease = lease_id
+    elif lease_id:
+        raise TypeError("lease is another name for lease_id: give only one of them")
     return lease.id if isinstance(lease, Lease) else lease
-
-
-async def _next(watcher: Watcher) -> Sequence[kv_pb2.Event] | None:
-    """Return the next events; None at the end.  A coroutine can't raise StopAsyncIteration."""
-    async for batch in watcher:
-        return batch.events
-    return None

@@ -12,6 +12,7 @@ from typing import Any, Final
 import click
 from kvclient.client import Client
 from kvclient.election import Election
+from kvclient.errors import KvClientError
 from kvclient.lock import Mutex
 from kvclient.output.printer import RangeView
 from kvclient.output.stdout import flush
@@ -24,6 +25,7 @@ from kvtools.ctl.session import CommandFailedError, say, session
 __all__ = ["elect", "lock"]
 
 _EXIT_CANNOT_RUN: Final = 1
+_LOST: Final = "the lock was lost while the command ran, so somebody else may have held it"
 
 
 @click.command("lock", cls=KvctlCommand)
@@ -46,6 +48,8 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
 
     \b
       kvctl lock backups -- tar -cf backup.tar data
+
+    If the lock is lost, kvctl sends SIGTERM to COMMAND, waits for it, and exits with 1.
     """
     session().run(lambda client: _hold(client, name, program, ttl_s))
 
@@ -53,21 +57,22 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
 async def _hold(client: Client, name: str, program: Sequence[str], ttl_s: int) -> None:
     # The end of the session releases the lock.
     async with _signals() as stopped, Session(client, ttl_s=ttl_s) as held:
-        mutex = Mutex(held, name)
+        lost = asyncio.Event()
+        mutex = Mutex(held, name, on_lost=lost.set)
         say(f"Waiting for the lock {name}.")
         await _run_unless_stopped(stopped, mutex.lock(), "interrupted while waiting for the lock")
         if program:
-            await _run(program, mutex, stopped)
+            await _run(program, mutex, stopped, lost)
             return
         response = await client.range(mutex.key)
         if not response.kvs:
             raise CommandFailedError("lock lost on init")
         _show(response)
         say("The lock is held. Press Ctrl-C to release it.")
-        await _wait_for_signal(held, stopped, "session expired")
+        await _run_unless_stopped(lost, stopped.wait(), "session expired")
 
 
-async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event) -> None:
+async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, lost: asyncio.Event) -> None:
     variables = {
         "ETCD_LOCK_KEY": mutex.key.decode("utf-8", "surrogateescape"),
         "ETCD_LOCK_REV": str(mutex.revision),
@@ -91,7 +96,15 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event) -> 
         ) from None
     if stopped.is_set():
         terminate()
+    try:
+        await _run_unless_stopped(lost, process.wait(), _LOST)
+    except CommandFailedError:
+        click.echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
+        terminate()
     code = await process.wait()
+    with contextlib.suppress(KvClientError):  # Without an answer, the last renewal vouches for the lease.
+        if not await mutex.owned():
+            raise CommandFailedError(_LOST)
     if code < 0:
         raise CommandFailedError(f"signal: {signal.Signals(-code).name}", exit_code=128 - code)
     if code:
@@ -119,14 +132,15 @@ def elect(name: str, proposal: str | None, listen: bool) -> None:
 
 async def _campaign(client: Client, name: str, proposal: str) -> None:
     async with _signals() as stopped, Session(client) as held:
-        election = Election(held, name)
+        lost = asyncio.Event()
+        election = Election(held, name, on_lost=lost.set)
         say(f"Waiting to be elected as the leader of {name}.")
         await _run_unless_stopped(
             stopped, election.campaign(proposal), "interrupted while waiting to be elected"
         )
         _show(await client.range(election.key))
         say("Elected. Press Ctrl-C to resign.")
-        await _wait_for_signal(held, stopped, "elect: session expired")
+        await _run_unless_stopped(lost, stopped.wait(), "elect: session expired")
         await election.resign()
 
 
@@ -164,7 +178,7 @@ async def _signals() -> AsyncIterator[asyncio.Event]:
 
 
 async def _run_unless_stopped(stopped: asyncio.Event, work: Coroutine[Any, Any, object], text: str) -> None:
-    """Run ``work``.  If a signal arrives first, cancel it and fail with ``text``."""
+    """Run ``work``.  If ``stopped`` is set first, cancel it and fail with ``text``."""
     working = asyncio.create_task(work)
     stopping = asyncio.create_task(stopped.wait())
     try:
@@ -176,20 +190,6 @@ async def _run_unless_stopped(stopped: asyncio.Event, work: Coroutine[Any, Any, 
         working.cancel()
         stopping.cancel()
         await asyncio.gather(working, stopping, return_exceptions=True)
-
-
-async def _wait_for_signal(held: Session, stopped: asyncio.Event, text: str) -> None:
-    """Wait for a signal; fail with ``text`` if the session is lost first."""
-    losing = asyncio.create_task(held.lost())
-    stopping = asyncio.create_task(stopped.wait())
-    try:
-        await asyncio.wait({losing, stopping}, return_when=asyncio.FIRST_COMPLETED)
-        if not stopped.is_set():
-            raise CommandFailedError(text)
-    finally:
-        losing.cancel()
-        stopping.cancel()
-        await asyncio.gather(losing, stopping, return_exceptions=True)
 
 
 def _show(response: rpc_pb2.RangeResponse) -> None:

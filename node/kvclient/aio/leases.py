@@ -1,0 +1,190 @@
+"""Leases, locks and elections for asyncio.  `kvclient.sync.leases` describes their methods."""
+
+import asyncio
+import threading
+from typing import Self
+
+from kvclient.arguments import also_named
+from kvclient.client import Client
+from kvclient.errors import LockHeldError, LockLostError
+from kvclient.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
+from kvclient.lease import LeaseCalls, in_background
+from kvclient.queueing import first_in
+from kvclient.records import Record
+from kvclient.session import DEFAULT_TTL_S
+from kvclient.tenure import OnLost
+
+__all__ = ["Candidate", "Lease", "Leases", "Lock"]
+
+
+class _InLoop(Leased):
+    def _caller(self) -> object:
+        try:
+            return asyncio.current_task() or threading.current_thread()
+        except RuntimeError:  # Work in another thread may read `is_lost`.
+            return threading.current_thread()
+
+    async def _begin(self, lease_id: int = 0) -> Holder:
+        holder = self._new_holder(lease_id)
+        await holder.session.start()
+        return holder
+
+    async def _end(self, holder: Holder) -> bool:
+        self._remove(holder)
+        ending = in_background(holder.end())
+        await asyncio.wait([ending])  # A cancelled caller must not leave the lock held.
+        return ending.result()
+
+
+class Lease(_InLoop, BaseLease):
+    """Like `kvclient.sync.Lease`.  Its properties that ask the cluster are methods here."""
+
+    @property
+    def id(self) -> int:
+        """The lease's ID.  Raises RuntimeError before its first use."""
+        if not self._id:
+            raise RuntimeError("the lease has no ID yet: use `async with`, or `await lease.granted_id()`")
+        return self._id
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease may have expired in its block.  Without a block, ask `remaining_ttl`."""
+        if holder := self._current():
+            return holder.is_lost
+        if self._last is None:
+            raise RuntimeError("only `async with` keeps track of a lease: use `await lease.remaining_ttl()`")
+        return self._last.was_lost
+
+    async def granted_id(self) -> int:
+        """Return `id`, after granting the lease if this is its first use."""
+        return self._id or await self._grant()
+
+    async def remaining_ttl(self) -> int:
+        return (await self._client.lease.time_to_live(await self.granted_id())).TTL
+
+    async def keys(self) -> list[str]:
+        return await self._keys(await self.granted_id())
+
+    async def refresh(self) -> None:
+        await self._client.lease.keep_alive_once(await self.granted_id())
+
+    async def revoke(self) -> None:
+        if self._id:
+            await self._revoke()
+
+    async def __aenter__(self) -> Self:
+        self._entered(await self._begin(self._id_to_enter()))
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if holder := self._own():
+            await self._end(holder)
+
+
+class Leases(LeaseCalls):
+    """``client.lease``: call it for a `Lease`, or use the calls of etcd's Lease service."""
+
+    _client: Client
+
+    @also_named(ttl="ttl_s")
+    def __call__(self, ttl_s: int = DEFAULT_TTL_S) -> Lease:
+        return Lease(self._client, ttl_s)
+
+
+class Lock(_InLoop, BaseLock):
+    """Like `kvclient.sync.Lock`: one task of one process holds it at a time."""
+
+    @also_named(timeout_s="timeout", blocking_timeout="timeout")
+    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        try:
+            await self._acquire(self._wait_limit_s(blocking, timeout))
+        except LockHeldError:
+            return False
+        return True
+
+    async def release(self) -> None:
+        if not await self._end(self._acquired()):
+            raise LockLostError("the lock was lost before it was released")
+
+    async def locked(self) -> bool:
+        return bool((await first_in(self._client, self._name)).kvs)
+
+    async def owned(self) -> bool:
+        holder = self._own()
+        return bool(holder and holder.tenure and await holder.tenure.owned())
+
+    is_acquired = owned
+
+    async def refresh(self) -> None:
+        await self._refresh(self._own())
+
+    async def __aenter__(self) -> Self:
+        await self._acquire(self._timeout_s)
+        return self
+
+    async def __aexit__(self, failure: object = None, *_: object) -> None:
+        if (holder := self._own()) and not await self._end(holder) and self._raise_if_lost and not failure:
+            raise LockLostError("the lock was lost before it was released")
+
+    async def _acquire(self, timeout_s: float | None) -> None:
+        holder = await self._begin()
+        try:
+            await self._lock(holder, timeout_s)
+        except BaseException:
+            await self._end(holder)
+            raise
+        self._add(holder)
+
+
+class Candidate(_InLoop, BaseElection):
+    """Like `kvclient.sync.Election`.  `kvclient.aio.Election` is the class for a `Session` of your own."""
+
+    def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
+        super().__init__(client, name, ttl_s, on_lost)
+        self._joining = asyncio.Lock()
+
+    async def campaign(self, value: str | bytes, *, timeout_s: float | None = None) -> bool:
+        await self._join()
+        self._is_elected = False
+        try:
+            self._is_elected = await self._election.campaign(value, timeout_s=timeout_s)
+        finally:
+            if not self._is_elected and not self._is_in_block:
+                await self._leave()
+        return self._is_elected
+
+    async def proclaim(self, value: str | bytes) -> None:
+        await self._leading().proclaim(value)
+
+    async def resign(self) -> None:
+        self._is_elected = False
+        if self._own():
+            try:
+                await self._election.resign()
+            finally:
+                if not self._is_in_block:
+                    await self._leave()
+
+    async def leader(self) -> Record:
+        return Record.from_message((await self._election.leader()).kvs[0])
+
+    async def __aenter__(self) -> Self:
+        await self._join()
+        self._is_in_block = True
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._is_in_block = False
+        await self._leave()
+
+    async def _join(self) -> None:
+        async with self._joining:
+            if self.is_lost:
+                await self._leave()
+            if self._own() is None:
+                self._joined(await self._begin())
+
+    async def _leave(self) -> None:
+        self._is_elected = False
+        if holder := self._own():
+            await self._end(holder)

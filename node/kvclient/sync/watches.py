@@ -1,0 +1,96 @@
+"""The watches of the synchronous client."""
+
+import contextlib
+import os
+import threading
+from collections import deque
+from typing import Self
+
+from kvclient.callbacks import notify
+from kvclient.changes import NOT_ITERABLE, OnChange, log_failure
+from kvclient.errors import ClientClosedError, KvClientError
+from kvclient.forking import FORKS
+from kvclient.records import Change
+from kvclient.sync.runner import Runner
+from kvclient.watch import WatchBatch, Watcher
+
+__all__ = ["Watch"]
+
+
+class Watch:
+    """An iterator over changes, in order and without gaps, even if members fail.
+
+    When the constructor returns, the server has started the watch, so no later write is missed.  Iteration
+    ends when the watch or its client is closed.  In a forked child, it continues independently of the parent.
+
+    Attributes:
+        error: Why a watch with a callback has failed.  ``close`` raises it.
+    """
+
+    def __init__(self, thread: Runner, watcher: Watcher, callback: OnChange | None = None) -> None:
+        self._thread = thread
+        self._watcher = watcher
+        self._changes: deque[Change] = deque()
+        self._pid = os.getpid()
+        self._is_closed = False
+        self._calling: threading.Thread | None = None
+        self.error: KvClientError | None = None
+        thread.run(watcher.__aenter__())
+        if callback is not None:
+            self._calling = threading.Thread(target=self._call, args=[callback], daemon=True)
+            self._calling.start()
+
+    def close(self) -> None:
+        """End the watch, from any thread.  This waits for a running callback."""
+        self._is_closed = True
+        with contextlib.suppress(ClientClosedError):  # The watch has ended with its client.
+            self._thread.run(self._own_watcher().close())
+        if self._calling and self._calling is not threading.current_thread():
+            self._calling.join()
+        if self.error:
+            raise self.error
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        if self._pid == os.getpid():
+            self._thread.run_later(self._watcher.close)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change:
+        if self._calling not in (None, threading.current_thread()):
+            raise RuntimeError(NOT_ITERABLE)
+        while not self._changes:
+            try:
+                batch = self._thread.run(_next(self._own_watcher()))
+            except ClientClosedError:
+                batch = None
+            if batch is None:
+                raise StopIteration
+            self._changes.extend(batch.changes)
+        return self._changes.popleft()
+
+    def _call(self, callback: OnChange) -> None:
+        try:
+            for change in self:
+                if not self._is_closed:
+                    notify(callback, change)
+        except KvClientError as error:
+            self.error = error
+            log_failure(error)
+
+    def _own_watcher(self) -> Watcher:
+        if self._pid != os.getpid():
+            FORKS.check()
+            self._pid, self._watcher = os.getpid(), self._watcher.continued()
+        return self._watcher
+
+
+async def _next(watcher: Watcher) -> WatchBatch | None:
+    return await anext(watcher, None)

@@ -1,0 +1,134 @@
+"""Whoever loses a lock or an election is told, however it was held."""
+
+import asyncio
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+from kvclient import LockLostError, NotElectedError, aio, sync
+from kvtest.processes import ClusterProcesses
+
+DEADLINE_S = 60.0
+
+
+@pytest.fixture
+def kv(single: ClusterProcesses) -> Iterator[sync.Client]:
+    with sync.Client(single.endpoints, timeout_s=DEADLINE_S, dial_timeout_s=DEADLINE_S) as connected:
+        yield connected
+
+
+def test_a_loss_just_before_the_release_is_reported(kv: sync.Client, space: str, caplog) -> None:
+    with kv.lock(space) as lock:
+        kv.delete_prefix(space)
+    assert lock.is_lost
+    assert "was lost" in caplog.text
+    token = lock.revision
+    lock.acquire()
+    assert (lock.is_lost, lock.revision > token > 0) == (False, True)
+    kv.delete_prefix(space)
+    with pytest.raises(LockLostError):
+        lock.release()
+    with pytest.raises(LockLostError), kv.lock(space, raise_if_lost=True):
+        kv.delete_prefix(space)
+    with pytest.raises(KeyError), kv.lock(space, raise_if_lost=True):
+        raise KeyError(kv.delete_prefix(space))
+    for end in (sync.Election.resign, sync.Election.__exit__):
+        election = kv.election(space)
+        election.campaign("me")
+        kv.delete_prefix(space)
+        end(election)
+        assert election.is_lost
+
+
+def test_a_release_is_no_loss(kv: sync.Client, space: str, caplog) -> None:
+    with kv.lock(space + "a", raise_if_lost=True) as lock, kv.election(space + "b") as election:
+        election.campaign("me")
+        election.resign()
+        election.campaign("me")
+    assert (lock.is_lost, election.is_lost, space in caplog.text) == (False, False, False)
+    with pytest.raises(RuntimeError, match="not held"):
+        _ = lock.held_condition
+    with pytest.raises(NotElectedError):
+        _ = election.held_condition
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+def test_the_callback_may_use_the_client(kv: sync.Client, space: str, kind: str) -> None:
+    told = threading.Event()
+    with getattr(kv, kind)(space, ttl_s=600, on_lost=lambda: kv.get(space) or told.set()) as held:
+        assert kind == "lock" or held.campaign("me")
+        assert kv.txn([held.held_condition]).succeeded
+        kv.delete_prefix(space)
+        assert not kv.txn([held.held_condition]).succeeded
+        assert told.wait(DEADLINE_S)
+        assert held.is_lost
+
+
+def test_only_the_thread_that_lost_a_shared_lock_is_fenced(kv: sync.Client, space: str) -> None:
+    with ThreadPoolExecutor(1) as other:
+        with kv.lock(space) as lock:
+            kv.delete_prefix(space)
+            assert other.submit(lock.acquire).result()
+            assert not kv.txn([lock.held_condition]).succeeded
+            assert other.submit(lambda: lock.revision).result() > lock.revision
+        assert lock.is_lost
+        assert not other.submit(lambda: lock.is_lost).result()
+        other.submit(lock.release).result()
+
+
+def test_a_holder_that_wakes_after_its_ttl_knows_at_once(kv: sync.Client, space: str, monkeypatch) -> None:
+    with kv.lock(space, ttl_s=600) as lock:
+        me = threading.current_thread()
+        clock = SimpleNamespace(monotonic=lambda: time.monotonic() + 900 * (threading.current_thread() is me))
+        monkeypatch.setattr("kvclient.lease.time", clock)
+        assert lock.is_lost
+
+
+@pytest.mark.parametrize("kind", ["lock", "election", "Mutex", "Election"])
+@pytest.mark.parametrize("is_revoked", [False, True])
+async def test_a_task_is_told(client: aio.Client, space: str, kind: str, is_revoked: bool) -> None:
+    told = asyncio.Event()
+    async with aio.Session(client, ttl_s=600) as session:
+        if kind.islower():
+            held = getattr(client, kind)(space, ttl_s=600, on_lost=told.set)
+        else:
+            held = getattr(aio, kind)(session, space, on_lost=told.set)
+        is_election = hasattr(held, "campaign")
+        await (held.campaign("me") if is_election else held.__aenter__())
+        assert (await client.txn([held.held_condition])).succeeded
+        (key,) = await client.get_prefix(space)
+        await (client.lease.revoke(key.lease_id) if is_revoked else client.delete(key.key))
+        await asyncio.wait_for(told.wait(), DEADLINE_S)
+        assert not (await client.txn([held.held_condition])).succeeded
+        if is_election:
+            await held.resign()
+        else:
+            with pytest.raises(LockLostError):
+                await held.__aexit__(None, None, None)
+        assert held.is_lost
+
+
+@pytest.mark.parametrize(
+    ("command", "rest", "text"),
+    [
+        ("lock", ["--ttl=600", "--", "sh", "-c", "echo held; exec sleep 600"], b"lost while the command ran"),
+        ("lock", ["--ttl=600"], b"session expired"),
+        ("elect", ["me"], b"session expired"),
+    ],
+)
+async def test_kvctl_fails(
+    client: aio.Client, space: str, command: str, rest: list[str], text: bytes
+) -> None:
+    options = ["--endpoints", client.endpoints[0], "--dial-timeout=60s", "--command-timeout=60s"]
+    pipe = asyncio.subprocess.PIPE
+    kvctl = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "kvclient", *options, command, space, *rest, stdout=pipe, stderr=pipe
+    )
+    assert await kvctl.stdout.readline()
+    await client.delete_prefix(space)
+    _, errors = await asyncio.wait_for(kvctl.communicate(), DEADLINE_S)
+    assert (kvctl.returncode, text in errors) == (1, True), errors
