@@ -188,3 +188,17 @@ async def test_the_site_notices_a_status_that_flatters() -> None:
     world.switch_off("node-1")
     with pytest.raises(InvariantError, match="a false claim: a quorum runs"):
         await turns(world, 12, seconds=5)
+
+
+@pytest.mark.parametrize(
+    ("drill", "reason"),
+    [
+        (drills.lose_namespace, "PredecessorArchive"),
+        (drills.restore_from_old_manifest, "NewerArchive"),
+        (drills.restore_by_itself, "AllGood"),
+    ],
+)
+async def test_after_a_lost_namespace_all_is_good_only_with_the_newest_data(drill: Any, reason: str) -> None:
+    world = await site()
+    await drill(world)
+    assert row(world) == f"{reason} Zone <30s"

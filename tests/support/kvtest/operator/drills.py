@@ -1,7 +1,7 @@
 """Disasters for a settled cluster. The site checks the status meanwhile, and each drill the outcome."""
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from kvoperator.clients.kube import CLAIMS, PODS
 from kvoperator.model import names
@@ -11,7 +11,17 @@ from kvtest.operator.mistakes import annotate, scale_stateful_set, the_cluster, 
 from kvtest.operator.site import Site
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError
 
-__all__ = ["DRILLS", "back_up", "lose_helpers_node", "lose_operator", "lose_quorum", "until"]
+__all__ = [
+    "DRILLS",
+    "back_up",
+    "lose_helpers_node",
+    "lose_namespace",
+    "lose_operator",
+    "lose_quorum",
+    "restore_by_itself",
+    "restore_from_old_manifest",
+    "until",
+]
 
 
 async def until(world: Site, what: str, holds: Callable[[], object], within_s: int = 150) -> None:
@@ -69,4 +79,33 @@ async def lose_quorum(world: Site, survivor: str = "") -> None:
             raise InvariantError(f"a recovery has left a majority in one {unit}")
 
 
-DRILLS: Final = (lose_helpers_node, lose_operator, lose_quorum)
+async def lose_namespace(world: Site, **spec: Any) -> None:
+    """The same manifest is applied again. Unless the data is back, the status must say so."""
+    await back_up(world)
+    world.lose_namespace(**spec)
+    await world.settle()
+    await back_up(world)
+    await turns(world, 10, seconds=3)
+
+
+async def restore_from_old_manifest(world: Site) -> None:
+    """The manifest of the first restore is still in Git at the second disaster."""
+    archive = {**BACKUP["target"], "folder": f"{NAMESPACE}/{NAME}/{world.cluster.id:x}"}
+    await lose_namespace(world, bootstrap={"restore": {"archive": archive}})
+    await lose_namespace(world)
+
+
+async def restore_by_itself(world: Site) -> None:
+    await lose_namespace(world, backup={**BACKUP, "autoRestore": True})
+    if world.abandoned_archives() or world.condition("ArchiveContinued").get("status") == "False":
+        raise InvariantError(f"the data is not back: {world.describe()}")
+
+
+DRILLS: Final = (
+    lose_helpers_node,
+    lose_operator,
+    lose_quorum,
+    lose_namespace,
+    restore_from_old_manifest,
+    restore_by_itself,
+)

@@ -54,6 +54,8 @@ class _Archiver(SimulatedArchiver):
             found,
             latest_ms=int(1000 * end.time_s),
             latest_revision=end.revision,
+            other_archives={name: f"archive {name}" for name in sorted(world.abandoned_archives())},
+            is_restored=f"{world.cluster.id:x}" in world.continued,
             lag_ms=int(1000 * (world.now_s - end.time_s)),
         )
 
@@ -178,7 +180,9 @@ class Site(World):
         self.processes.clear()
         for one in manifests:
             metadata = {"name": one["metadata"]["name"], "namespace": NAMESPACE}
-            applied = {key: one[key] for key in ("apiVersion", "kind", "spec")}
+            applied = {key: one[key] for key in ("apiVersion", "kind")}
+            # A standby would get its data from its source.
+            applied["spec"] = {key: value for key, value in one["spec"].items() if key != "follow"}
             self.kube.put(resource_of(one), {**applied, "metadata": metadata})
         self.change_spec(spec)
 
