@@ -94,18 +94,24 @@ def wait_for_reason(cluster: Cluster, reason: str) -> None:
 
 
 def test_status_fits_on_one_screen(kv: Plugin, vault: Cluster):
+    # On a busy machine, a node may have been unready when the pods were placed.
+    is_spread = len({pod["spec"]["nodeName"] for pod in vault.pods().values()}) == 3
+    survives = "Survives   the loss of any one node" if is_spread else "Survives   nothing"
+
     def with_all_answers() -> list[str] | None:
         # Only the members know their revision. On a busy machine, one may answer too late.
         lines = follow_guide(kv, "status").splitlines()
         answers = sum(bool(re.match(r"vault-\d +\w+ +\w+ +\d+ ", line)) for line in lines)
-        return lines if answers == 3 and "Problems   none" in lines else None
+        is_true = (
+            any(line.startswith(survives) for line in lines) and ("Problems   none" in lines) == is_spread
+        )
+        return lines if answers == 3 and is_true else None
 
     lines = eventually("all members answer", with_all_answers, 120)
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 80
     assert "vault serves" in lines[0]
     assert "At risk    all writes, if its volumes are lost" in lines
-    assert any(line.startswith("Survives   the loss of any one node") for line in lines)
     assert any(line.endswith("; the operator runs") for line in lines)
     assert lines[1].endswith("TLS, authentication")
     assert any(re.match(r"server +vault-server-tls +in \d+ ", line) for line in lines)

@@ -91,6 +91,7 @@ def collect(session: ClusterSession) -> Json:
         "certificates": certificates,
         "backup": (cluster.status("backup") or {}) if cluster.spec.get("backup") else None,
         "lastSnapshot": _snapshot(succeeded[-1]) if succeeded else None,
+        "restore": cluster.status("restore"),
         "follow": cluster.status("follow"),
         "problems": [one._asdict() for one in problems],
         "notShown": missing,

@@ -48,7 +48,12 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         ]
         yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "AUTHORITY EXPIRES"), rows)
     yield ""
-    for label, text in (*_risks(facts, now_s), *_details(facts, now_s), *_closing_lines(facts)):
+    for label, text in (
+        *_risks(facts, now_s),
+        *_details(facts, now_s),
+        *_changes(facts),
+        *_closing_lines(facts),
+    ):
         yield from _wrapped(text, first=label.ljust(_LABEL), indent=_LABEL)
     for problem in facts["problems"]:
         yield ""
@@ -107,6 +112,12 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
         for one in readers.get("members") or ():
             if not one.get("ready"):
                 yield "", f"{one['name']}: {one.get('message')}"
+
+
+def _changes(facts: Json) -> Iterator[tuple[str, str]]:
+    if restore := facts.get("restore"):
+        detail = restore.get("error") or (restore.get("time") and f"the data of {restore['time']}")
+        yield "Restore", ": ".join(filter(None, (restore.get("phase"), detail)))
     if operation := facts["operation"]:
         yield "Operation", f"{operation.get('type')} {operation.get('target')}, step {operation.get('step')}"
 

@@ -10,11 +10,13 @@ import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.readers import reader_labels
+from kvoperator.model.status import from_timestamp
 from kvoperator.plugin import waiting
 from kvoperator.plugin.app import run
 from kvoperator.plugin.kubectl import Json
@@ -130,6 +132,22 @@ def test_a_cluster_is_never_guessed(apps: Namespace) -> None:
     apps.cluster("two")
     assert "has several KVClusters: one, two" in apps.fails("hibernate --yes")
     assert "has no KVCluster three. It has one, two" in apps.fails("status three")
+
+
+def test_status_reads_the_lease_in_the_operators_namespace(apps: Namespace) -> None:
+    now = "2026-01-01T00:00:00.000000Z"
+    clock = SimpleNamespace(time=lambda: from_timestamp(now), sleep=lambda _: None)
+    apps.monkeypatch.setattr("kvoperator.plugin.freshness.time", clock)
+    apps.cluster()
+    apps.report(operatorLease=f"default/{apps.name}", checkTime=now, survives="Zone", writesAtRisk="<30s")
+    assert "doesn't serve: OperatorMissing" in apps.fails("status")
+    lease = {"metadata": {"name": apps.name}, "spec": {"holderIdentity": "one", "renewTime": now}}
+    assert (
+        apps.server.request("POST", "/apis/coordination.k8s.io/v1/namespaces/default/leases", lease)[0] == 201
+    )
+    text = apps.fails("status")
+    assert "; the operator runs" in text
+    assert "at most the last 30s" in text
 
 
 def test_credentials_go_only_to_members(apps: Namespace) -> None:

@@ -101,6 +101,7 @@ def test_a_wrapped_command_can_be_pasted() -> None:
     ("changes", "line"),
     [
         ({"backup": None}, "Backups    none; set spec.backup"),
+        ({"restore": {"phase": "Failed", "error": "no archive"}}, "Restore    Failed: no archive"),
         ({"backup": {}}, "Backups    none yet"),
         (
             {"follow": {"phase": "Following", "revision": 5, "sourceRevision": 9}},
