@@ -8,6 +8,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, STATEFUL_SETS, Manifest, ResourceType
 from kvoperator.model import names
 from kvtest.operator.admin import Administrator
+from kvtest.operator.mistakes import turns
 from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 
 #: A recovery takes fewer passes than this.
@@ -23,10 +24,7 @@ class Outage(World):
         return found
 
     async def turns(self, count: int, seconds: int = 1) -> None:
-        for _ in range(count):
-            self.now_s += seconds
-            self.run_controllers()
-            await self.operator_pass()
+        await turns(self, count, seconds=seconds)
 
     async def lose(self, *ordinals: int, is_damaged: bool = False) -> None:
         for ordinal in ordinals:
@@ -59,8 +57,7 @@ class Outage(World):
 
 
 async def healthy(replicas: int = 3) -> Outage:
-    world = Outage(21, replicas=replicas)
-    await world.settle()
+    world = await Outage.founded(21, replicas=replicas)
     await world.turns(3)
     return world
 
