@@ -172,8 +172,10 @@ class Site(World):
     def lose_namespace(self, **spec: Any) -> None:
         """Delete all but the bucket. Then apply the same manifests again, with these further fields."""
         manifests = [*self.kube.all(CLUSTERS, NAMESPACE), *self.kube.all(USERS, NAMESPACE)]
-        for (_, namespace, _), obj in list(self.kube._objects.items()):
-            if namespace == NAMESPACE:
+        for (plural, namespace, name), obj in list(self.kube._objects.items()):
+            # The user's own Secrets come back with the manifests.
+            is_users = plural == "secrets" and repr(name) in repr(manifests[0]["spec"])
+            if namespace == NAMESPACE and not is_users:
                 self.kube.remove(resource_of(obj), obj)
         self.cluster, self.accounts, self.follower = None, Accounts(), SimulatedFollower()
         self.disks.clear()
