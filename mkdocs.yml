@@ -42,6 +42,7 @@ nav:
       - Differences from etcd: docs/differences.md
   - Guides:
       - Write an application: docs/guides/applications.md
+      - Test with a real cluster: docs/guides/local-cluster.md
       - Read the past: docs/guides/history.md
       - The console: docs/guides/console.md
       - Run members without Kubernetes: docs/guides/run-members.md
@@ -60,6 +61,7 @@ nav:
           - Runbook: docs/guides/runbook.md
   - Reference:
       - kvctl: docs/reference/kvctl.md
+      - Python API: docs/reference/python.md
       - Flags of kvnode: docs/reference/kvnode-flags.md
       - Exit codes: docs/reference/exit-codes.md
       - Backup archive: docs/reference/backup-archive.md

@@ -5,27 +5,31 @@ python worker.py [ENDPOINTS]
 
 import contextlib
 import sys
+import threading
+import time
 
-from kvclient import Client
+from kvclient import Client, LockTimeoutError
+from kvclient.txn import compare_mod, op_delete
 
 
-def do(kv: Client, name: str) -> None:
-    # Every worker sees each job and waits here.  If one dies while it works, the next one does the job.
-    with kv.lock(f"locks/{name}"):
-        job = kv.get(name)
-        if job is not None:  # otherwise another worker has done it
+def try_job(kv: Client, name: str) -> None:
+    # If another worker has this job, don't wait for it, but take the next one.
+    with contextlib.suppress(LockTimeoutError), kv.lock(f"locks/{name}", ttl_s=15, timeout_s=0) as lock:
+        if job := kv.get(name):  # otherwise another worker has done it
             print(f"doing {job.text}", flush=True)
-            kv.delete(name)
+            time.sleep(0.1)  # do the work here
+            # The job stays if this worker has lost its lock, or if somebody has replaced the job.
+            kv.txn([lock.held_condition, compare_mod(name, "=", job.mod_revision)], [op_delete(name)])
 
 
 def main() -> None:
-    # Watch first, then read the list.  So a job that is added in between is in one of them, or in both.
-    with Client(*sys.argv[1:]) as kv, kv.watch_prefix("jobs/") as changes:
-        for job in kv.get_prefix("jobs/"):
-            do(kv, job.key)
-        for change in changes:
-            if not change.is_deletion:
-                do(kv, change.record.key)
+    changed = threading.Event()
+    with Client(*sys.argv[1:]) as kv, kv.watch_prefix("jobs/", callback=lambda _: changed.set()) as watch:
+        while not watch.error:
+            changed.clear()
+            for job in kv.get_prefix("jobs/"):
+                try_job(kv, job.key)
+            changed.wait(2)  # Even without a change, the lock of a dead worker may have expired.
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Writes docs/reference from the code: flags, kvctl's help, custom resources, metrics.
+"""Writes docs/reference from the code: flags, kvctl's help, the Python API, custom resources, metrics.
 
 `make reference` runs this, and a test compares the pages with the code.
 """
@@ -23,6 +23,7 @@ from kvoperator.base.metrics import Metrics as OperatorMetrics
 from kvtest.documents import ROOT
 from kvtest.members.local_member import LocalMember, local_config
 from kvtools.ctl.app import kvctl
+from python_reference import python_api
 
 __all__ = ["FOLDER", "pages"]
 
@@ -35,6 +36,7 @@ def pages() -> dict[str, str]:
     written = {
         "kvnode-flags.md": _flags(),
         "kvctl.md": _commands(),
+        "python.md": python_api(),
         "resources.md": _resources(),
         "metrics.md": asyncio.run(_metrics()),
     }

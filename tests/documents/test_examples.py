@@ -24,6 +24,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 def kv(cluster: ClusterProcesses) -> Iterator[Client]:
     with Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as client:
         client.delete_prefix("jobs/")  # other tests leave one
+        client.delete_prefix("locks/")
         yield client
 
 
@@ -53,6 +54,15 @@ def test_each_job_is_done_once(kv: Client, start: Start) -> None:
     wait_until(lambda: not kv.get_prefix("jobs/"), what="all jobs are done")
     done = sorted(line for output in outputs for line in output().splitlines())
     assert done == [f"doing job {number}" for number in range(10)]
+
+
+def test_a_worker_passes_a_job_that_another_has_and_takes_it_over_later(kv: Client, start: Start) -> None:
+    for name in "ab":
+        kv.put(f"jobs/{name}", name)
+    with kv.lock("locks/jobs/a"):
+        _, output = start("worker.py")
+        wait_until(lambda: kv.get("jobs/b") is None, what="the free job is done")
+    wait_until(lambda: output() == "doing b\ndoing a\n", what="the abandoned job is done")
 
 
 @pytest.mark.slow

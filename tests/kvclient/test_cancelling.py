@@ -7,6 +7,7 @@ import grpc
 import pytest
 from grpc import aio
 from kvclient.aio import Client
+from kvtest.effort import effort
 
 
 @pytest.fixture
@@ -48,7 +49,7 @@ async def watch(client: Client) -> None:
 async def test_a_cancellation_in_any_turn_ends_the_work(
     failing_client: Client, work: Callable[[Client], Coroutine[None, None, None]]
 ) -> None:
-    for turns in [*range(60)] * 10:
+    for turns in [*range(60)] * effort(10):
         task = asyncio.create_task(work(failing_client))
         for _ in range(turns):
             await asyncio.sleep(0)

@@ -19,7 +19,7 @@ ALICE = Credentials("alice", "alice's password")
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
     """A cluster of one member with authentication enabled. alice may use the keys under alice/."""
-    with ClusterProcesses(tmp_path_factory.mktemp("guarded")) as cluster:
+    with ClusterProcesses(tmp_path_factory.mktemp("guarded"), flags={"bcrypt-cost": "4"}) as cluster:
         asyncio.run(_guard(cluster.endpoints))
         yield cluster
         cluster.print_logs()
@@ -154,7 +154,7 @@ async def test_a_new_password_replaces_the_old_one(root: Client) -> None:
 
 
 async def test_credentials_are_ignored_while_authentication_is_off(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path) as cluster:
+    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
         async with Client(cluster.endpoints, credentials=ROOT) as client:
             await client.put("k", "v")
             # They are used as soon as it is enabled.

@@ -1,0 +1,43 @@
+"""Every Python example passes ``mypy --strict``, and runs with a client that ``create_autospec`` has made."""
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from kvtest.documents import ROOT, blocks
+
+EXAMPLES = {str(block): block.text for block in blocks("python")} | {
+    path.name: path.read_text() for path in sorted(ROOT.glob("docs/examples/*.py"))
+}
+
+
+@pytest.mark.slow
+def test_the_examples_pass_mypy(tmp_path: Path) -> None:
+    for name, text in EXAMPLES.items():
+        (tmp_path / f"{''.join(filter(str.isalnum, name))}.py").write_text(text)
+    options = ["--strict", "--config-file=", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", *options, "."],
+        cwd=tmp_path,
+        env=os.environ | {"MYPYPATH": str(ROOT / "node")},
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("name", [name for name, text in EXAMPLES.items() if "def test_" not in text])
+async def test_an_example_runs_with_a_mock(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    text = EXAMPLES[name]
+    module, kind = re.search(r"from (\S+) import .*\b(Client|LocalCluster)\b", text).groups()
+    monkeypatch.setattr(sys, "argv", [name])
+    with mock.patch(f"{module}.{kind}", autospec=True) as mocked:
+        instance = mocked.return_value
+        getattr(instance, "__aenter__" if module.endswith("aio") else "__enter__").return_value = instance
+        await asyncio.to_thread(exec, text, {"__name__": "__main__"})
+    assert instance.method_calls
