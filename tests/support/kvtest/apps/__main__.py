@@ -15,8 +15,9 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from kvtest.apps.work import TALLY, running
+from kvtest.apps.work import PORTS_VARIABLE, TALLY, running
 from kvtest.compat.foreign import CACHE
+from kvtest.ports import free_ports
 from kvtest.processes import ClusterProcesses, MemberProcess, server_command, wait_until
 
 PROGRAMS: dict[str, dict[str, Any]] = tomllib.loads(Path(__file__).with_name("programs.toml").read_text())
@@ -73,7 +74,8 @@ def run(name: str, binaries: Path) -> dict[str, Any]:
         members = [*(member for member in cluster if member is not leader), leader]
         addresses = [member.client_url.removeprefix("http://") for member in members]
         command = [str(binaries / "python"), "-m", "kvtest.apps.work", name, *addresses]
-        environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
+        ports = " ".join(map(str, free_ports(10)))
+        environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), PORTS_VARIABLE: ports}
         with (
             log_path.open("wb") as log,
             running(

@@ -7,8 +7,7 @@ import sys
 from pathlib import Path
 from urllib.request import urlopen
 
-from kvtest.apps.work import repeat, running, wait_until
-from kvtest.ports import free_port
+from kvtest.apps.work import free_port, repeat, running, wait_until
 
 CONFIG = """
 trial.local:{port} {{

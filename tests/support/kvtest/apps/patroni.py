@@ -8,8 +8,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvtest.apps.work import repeat, running, wait_until
-from kvtest.ports import free_port
+from kvtest.apps.work import free_port, repeat, running, wait_until
 
 HOST = "127.0.0.1"
 INSERT = "INSERT INTO trial DEFAULT VALUES RETURNING number"

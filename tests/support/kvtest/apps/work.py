@@ -7,6 +7,7 @@ and the programs' modules may therefore import only the standard library and the
 import contextlib
 import importlib
 import json
+import os
 import select
 import signal
 import subprocess
@@ -16,10 +17,18 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-__all__ = ["TALLY", "repeat", "running", "wait_until"]
+__all__ = ["PORTS_VARIABLE", "TALLY", "free_port", "repeat", "running", "wait_until"]
 
 #: File with the result, in the program's working directory. It appears after the first success.
 TALLY = "tally.json"
+#: Lists the ports that the parent has reserved for the program.
+PORTS_VARIABLE = "KVTEST_APP_PORTS"
+
+_ports = os.environ.get(PORTS_VARIABLE, "").split()
+
+
+def free_port() -> int:
+    return int(_ports.pop())
 
 
 def repeat(operation: Callable[[], object]) -> int:
