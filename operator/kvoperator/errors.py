@@ -10,6 +10,7 @@ OperatorError
     MemberNotReadyError   a learner has not caught up yet; ask again
     MemberRefusedError    the members refuse the change
       MemberTooOldError   their version lacks the call
+    SecretMissingError    a Secret for connecting to them is missing or incomplete
   LeadershipLostError     this process may no longer act
 """
 
@@ -25,6 +26,7 @@ __all__ = [
     "MemberRefusedError",
     "MemberTooOldError",
     "OperatorError",
+    "SecretMissingError",
 ]
 
 
@@ -70,6 +72,10 @@ class MemberRefusedError(MemberError):
 
 class MemberTooOldError(MemberRefusedError):
     """The members' version doesn't have this call."""
+
+
+class SecretMissingError(MemberError):
+    """A Secret that the operator needs to connect doesn't exist, or lacks a key."""
 
 
 class LeadershipLostError(OperatorError):

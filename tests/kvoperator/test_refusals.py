@@ -2,7 +2,9 @@
 
 import pytest
 from kvnode.status import ReasonCode
+from kvoperator.clients.connect import MemberConnector
 from kvoperator.model.refusals import find_reason
+from kvtest.operator.mistakes import settled, turns
 
 
 @pytest.mark.parametrize(
@@ -19,3 +21,11 @@ from kvoperator.model.refusals import find_reason
 def test_a_message_has_only_its_own_reason(message: str, code: str | None, numbers: object) -> None:
     for one in ReasonCode:
         assert find_reason(one, message) == (numbers if one == code else None)
+
+
+async def test_a_missing_secret_of_the_operator_is_named_as_the_cause() -> None:
+    world = await settled(1)
+    world.reconciler.tools.connect = MemberConnector(world.cache)
+    world.change_spec({"auth": {"secretName": "typo"}})
+    await turns(world, 3, seconds=10)
+    assert world.condition("Ready")["reason"] == "SecretMissing"

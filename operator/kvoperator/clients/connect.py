@@ -13,7 +13,7 @@ from kvclient.tokens import Credentials
 from kvoperator.clients.kube import SECRETS, KubeApi
 from kvoperator.clients.member import MemberApi, MemberClient
 from kvoperator.clients.tls import client_context
-from kvoperator.errors import MemberError
+from kvoperator.errors import MemberError, SecretMissingError
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model.spec import ClusterSpec
 
@@ -55,13 +55,13 @@ class MemberConnector:
     async def _content(self, namespace: str, name: str, keys: Sequence[str]) -> dict[str, bytes]:
         secret = await self._kube.get(SECRETS, namespace, name)
         if secret is None:
-            raise MemberError(
+            raise SecretMissingError(
                 f"Secret {name}, which the operator needs to connect to the members, does not exist"
             )
         data = secret.get("data") or {}
         missing = [key for key in keys if not data.get(key)]
         if missing:
-            raise MemberError(f"Secret {name} has no {' and no '.join(missing)}")
+            raise SecretMissingError(f"Secret {name} has no {' and no '.join(missing)}")
         return {key: base64.b64decode(data[key]) for key in keys}
 
     async def _files(self, namespace: str, name: str, more_authorities: str) -> Path:

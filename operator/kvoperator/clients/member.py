@@ -27,7 +27,7 @@ from kvclient.errors import (
 )
 from kvclient.tokens import Credentials
 from kvnode.pb import rpc_pb2
-from kvnode.status import StatusCode
+from kvnode.status import ReasonCode, StatusCode
 
 from kvoperator.clients.accounts import AccountsApi, accounts_of
 from kvoperator.clients.following import FollowingApi, following_of
@@ -62,6 +62,7 @@ class MemberReport:
     statuses: Mapping[int, MemberStatus]
     problem: str = ""
     """Why the members refuse to answer, if they give a reason."""
+    lacks_secret: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +84,7 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         is_learner=answer.isLearner,
         is_linearizable=False,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
-        is_fenced=any(error.startswith("SWITCHED ") for error in answer.errors),
+        is_fenced=any(ReasonCode.SWITCHED.find(error) is not None for error in answer.errors),
     )
 
 

@@ -29,7 +29,7 @@ from kvoperator.cluster.observe_readers import observe_readers
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.transport import next_transport
 from kvoperator.cluster.surroundings import limited_resources, own_account_name
-from kvoperator.errors import KubeRefusedError, OperatorError
+from kvoperator.errors import KubeRefusedError, OperatorError, SecretMissingError
 from kvoperator.model import names
 from kvoperator.model.age import has_new_defaults
 from kvoperator.model.network import member_labels, policies_for
@@ -141,7 +141,7 @@ async def observe(
     spec = replace(spec, has_new_defaults=observed.has_new_defaults)
     observed = replace(observed, tls=await observe_tls(kube, spec, observed))
     spec = replace(spec, transport=next_transport(spec, observed, now_s))
-    report, problem = await _ask_members(connect, spec, observed)
+    report = await _ask_members(connect, spec, observed)
     pods = [*observed.pod_labels, *member_labels(observed.name, spec.replicas, spec.pod.labels)]
     if spec.readers:
         pods.append({**spec.pod.labels, **reader_labels(observed.name)})
@@ -149,7 +149,8 @@ async def observe(
         observed,
         membership=report.membership,
         statuses=report.statuses,
-        member_problem=problem,
+        member_problem=report.problem,
+        lacks_secret=report.lacks_secret,
         policies=policies_for(observed.name, pods, await kube.list(NETWORK_POLICIES, observed.namespace)),
         limited_resources=await limited_resources(kube, observed.namespace),
         snapshot_source=await _snapshot_source(kube, spec, observed),
@@ -157,9 +158,7 @@ async def observe(
     )
 
 
-async def _ask_members(
-    connect: ConnectMembers, spec: ClusterSpec, observed: Observed
-) -> tuple[MemberReport, str]:
+async def _ask_members(connect: ConnectMembers, spec: ClusterSpec, observed: Observed) -> MemberReport:
     endpoints = {
         pod.ordinal: names.client_url(observed.name, observed.namespace, pod.ordinal, has_tls=spec.has_tls)
         for pod in observed.pods
@@ -169,9 +168,13 @@ async def _ask_members(
         # Do this even if no member runs: perhaps none can start without the Secret that is missing.
         members = await connect(observed.namespace, spec)
     except OperatorError as error:
-        return MemberReport(membership=None, statuses={}), str(error)
-    report = await members.observe(endpoints)
-    return report, report.problem
+        return MemberReport(
+            membership=None,
+            statuses={},
+            problem=str(error),
+            lacks_secret=isinstance(error, SecretMissingError),
+        )
+    return await members.observe(endpoints)
 
 
 async def _shares_authority(kube: KubeReader, namespace: str, tls: TlsSpec) -> bool | None:

@@ -323,6 +323,7 @@ class Observed:
     """The statuses, by ordinal of the pod that answered."""
     member_problem: str = ""
     """Why the members could not be asked or did not answer, such as a missing Secret."""
+    lacks_secret: bool = False
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     tls: ObservedTls = field(default_factory=ObservedTls)

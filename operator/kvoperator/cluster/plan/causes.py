@@ -1,6 +1,5 @@
 """Puts the cause of a problem into the condition Ready, whose reason `kubectl get` shows."""
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -55,7 +54,6 @@ _VAGUE: Final = frozenset(
 _PATIENCE_S: Final = 10.0
 """A new pod normally waits some seconds for its volume and its Secrets, and may need two tries to join."""
 _NEVER_NORMAL: Final = (Cause.IMAGE_PULL_FAILED, Cause.INIT_FAILED, Cause.CONTAINER_FAILED)
-_NO_SECRET: Final = re.compile(r'secrets? "[^"]+" not found|^Secret .* (does not exist|has no )')
 
 
 class _Found(NamedTuple):
@@ -132,9 +130,7 @@ def _of_members(context: Context) -> Iterator[_Found]:
             yield _Found(Cause.NODE_LOST, f"{pod.name}: its node doesn't report")
         elif not (pod.is_running or pod.is_terminating) and (cause := _of_pod(pod, context.now_s)):
             yield _Found(cause, f"{pod.name}: {pod.message}")
-    if _false_for_s(context, ConditionType.READY) >= _PATIENCE_S and _NO_SECRET.search(
-        observed.member_problem
-    ):
+    if _false_for_s(context, ConditionType.READY) >= _PATIENCE_S and observed.lacks_secret:
         yield _Found(Cause.SECRET_MISSING, observed.member_problem)
     first = observed.pod(0)
     is_silent = observed.status.cluster_id is None and context.view.membership is None

@@ -46,6 +46,7 @@ from kvoperator.errors import (
     KubeUnavailableError,
     MemberError,
     MemberNotReadyError,
+    SecretMissingError,
 )
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
@@ -234,7 +235,7 @@ class World:
                 return FakeMembers(self)
             content = content_of(await self.cache.get(SECRETS, namespace, spec.auth_secret))
             if "password" not in content:
-                raise MemberError(f"Secret {spec.auth_secret} does not exist")
+                raise SecretMissingError(f"Secret {spec.auth_secret} does not exist")
             return FakeMembers(self, Credentials("root", content["password"].decode()))
 
         async def ask_archiver(_address: str) -> ArchiverReport:
