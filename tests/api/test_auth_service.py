@@ -9,6 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 from kvnode.api.gate import Gate
+from kvnode.api.load.flow import Flow
 from kvnode.api.services.passwords import Passwords
 from kvnode.apply.auth_commands import TokenAssigned
 from kvnode.apply.commands import CommandKind
@@ -27,6 +28,7 @@ FAILED = (INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID 
 INVALID_TOKEN = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
 OLD = (INVALID_ARGUMENT, "etcdserver: revision of auth store is old")
 
+FLOW = Flow(b"host a", "")
 GET = pb.RangeRequest(key=b"r/1")
 
 
@@ -238,8 +240,8 @@ async def test_a_password_that_changes_while_it_is_compared_is_compared_again(
     matches = Passwords.matches
     rounds: list[bool] = []
 
-    async def slow(passwords: Passwords, password: str, password_hash: bytes | None) -> bool:
-        result = await matches(passwords, password, password_hash)
+    async def slow(passwords: Passwords, password: str, password_hash: bytes | None, flow: Flow) -> bool:
+        result = await matches(passwords, password, password_hash, flow)
         rounds.append(result)
         if len(rounds) == 1:
             # The password changes between the comparison and the token.
@@ -260,8 +262,8 @@ async def test_a_change_of_other_users_during_a_login_only_repeats_the_compariso
     matches = Passwords.matches
     rounds: list[bool] = []
 
-    async def slow(passwords: Passwords, password: str, password_hash: bytes | None) -> bool:
-        rounds.append(await matches(passwords, password, password_hash))
+    async def slow(passwords: Passwords, password: str, password_hash: bytes | None, flow: Flow) -> bool:
+        rounds.append(await matches(passwords, password, password_hash, flow))
         if len(rounds) == 1:
             request = pb.AuthRoleAddRequest(name="meanwhile")
             member.member.propose(
@@ -277,29 +279,30 @@ async def test_a_change_of_other_users_during_a_login_only_repeats_the_compariso
 
 async def test_too_many_waiting_logins_are_refused() -> None:
     passwords = Passwords(4)
-    hashed = await passwords.hashed("right")
+    hashed = await passwords.hashed("right", FLOW)
     answers = await asyncio.gather(
-        *(passwords.matches("right", hashed) for _ in range(1000)), return_exceptions=True
+        *(passwords.matches("right", hashed, FLOW) for _ in range(1000)), return_exceptions=True
     )
     refused = [answer for answer in answers if isinstance(answer, TooManyRequestsError)]
     assert [answer for answer in answers if answer is True] == [True] * (1000 - len(refused))
     assert 0 < len(refused) < 1000
-    assert await passwords.matches("right", hashed)
+    assert await passwords.matches("right", hashed, FLOW)
     passwords.close()
 
 
 async def test_waiting_logins_fail_when_the_member_stops() -> None:
     passwords = Passwords(8)
-    hashed = await passwords.hashed("right")
+    hashed = await passwords.hashed("right", FLOW)
     waiting = [
-        asyncio.ensure_future(passwords.matches("right", hashed)) for _ in range(20 + (os.cpu_count() or 1))
+        asyncio.ensure_future(passwords.matches("right", hashed, FLOW))
+        for _ in range(20 + (os.cpu_count() or 1))
     ]
     await asyncio.sleep(0)
     passwords.close()
     answers = await asyncio.gather(*waiting, return_exceptions=True)
     assert sum(isinstance(answer, StoppedError) for answer in answers) >= 20
     with pytest.raises(StoppedError):
-        await passwords.hashed("another")
+        await passwords.hashed("another", FLOW)
 
 
 async def test_requests_that_wait_while_auth_is_enabled_are_checked_again() -> None:
@@ -559,10 +562,10 @@ async def test_logins_of_disconnected_clients_are_dropped(
     authenticate = member.client.method("/etcdserverpb.Auth/Authenticate")
     calls = [authenticate(credentials("root", "wrong").SerializeToString()) for _ in range(100)]
     passwords = member.served.services._passwords
-    await until(lambda: passwords._waiting == 100)
+    await until(lambda: passwords.window.waiting.count + passwords.window.used_us == 100)
     for call in calls:
         call.cancel()
-    await until(lambda: passwords._waiting == 0)
+    await until(lambda: passwords.window.waiting.count + passwords.window.used_us == 0)
     may_go_on.set()
     assert await member.client.refused("Auth/Authenticate", credentials("root", "last")) == FAILED
     assert len(compared) <= 1 + (os.cpu_count() or 1)

@@ -104,6 +104,8 @@ class Connection(asyncio.Protocol):
     """A connection. It sends all requests of one turn of the event loop with one write."""
 
     def __init__(self, authority: str, scheme: str = "http") -> None:
+        #: Sent with every call. Set it before the first.
+        self.metadata: list[tuple[str, str]] = []
         self._authority = authority
         self._scheme = scheme
         self._encoder = hpack.Encoder()
@@ -176,6 +178,7 @@ class Connection(asyncio.Protocol):
             (":authority", self._authority),
             ("content-type", "application/grpc"),
             ("te", "trailers"),
+            *self.metadata,
         ]
         # The first block adds new fields to the table of the server, so all later blocks only have indices.
         first: bytes = self._encoder.encode(headers)

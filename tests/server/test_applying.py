@@ -51,4 +51,4 @@ async def test_short_steps_share_a_turn_and_idle_waits_for_the_last() -> None:
             await asyncio.sleep(0)
         await idle
     assert not applying.is_busy
-    assert list(taken.values()) == [1, *[10] * 9, 9]
+    assert list(taken.values()) == [1, *[2] * 49, 1]

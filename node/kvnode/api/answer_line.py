@@ -3,15 +3,16 @@
 A member builds answers faster than a network delivers them.  If it answered a burst of large reads at once,
 the budget would run out, and the client would lose its connection with all its watches.
 
-Connections take turns.  If no memory is freed, the threshold for waiting rises step by step.  So a client
+Clients take turns.  If no memory is freed, the threshold for waiting rises step by step.  So a client
 that doesn't read delays the others for a few seconds at most.  In the end the transport disconnects it.
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.api.load.fair_queue import FairQueue
+from kvnode.api.load.flow import Flow
 from kvnode.api.port import Call
 from kvnode.server.memory import Account
 
@@ -30,24 +31,24 @@ POLL_S: Final = 0.005
 class AnswerLine:
     """The large answers of one member that wait for memory."""
 
-    def __init__(self, answers: Account) -> None:
+    def __init__(self, answers: Account, flow_of: Callable[[Call], Flow]) -> None:
         self._answers = answers
-        #: By connection; the first one is next.
-        self._waiting: dict[str, deque[tuple[Call, Callable[[], None]]]] = {}
+        self._flow_of = flow_of
+        self._waiting: FairQueue[tuple[Call, Callable[[], None]]] = FairQueue()
         self._written_off_bytes = 0
         self._moved_s = 0.0
 
     def must_wait(self) -> bool:
         """Return whether a large answer has to join the line."""
-        return bool(self._waiting) or self._is_crowded()
+        return self._waiting.count > 0 or self._is_crowded()
 
     def join(self, call: Call, go_on: Callable[[], None]) -> None:
         """Call ``go_on`` once there is room, or soon after the call is cancelled.  It must not raise."""
-        if not self._waiting:
+        if not self._waiting.count:
             loop = asyncio.get_running_loop()
             self._moved_s = loop.time()
             loop.call_soon(self._advance)
-        self._waiting.setdefault(call.peer, deque()).append((call, go_on))
+        self._waiting.push(self._flow_of(call), (call, go_on))
 
     async def wait(self, call: Call) -> None:
         """Return once there is room."""
@@ -66,8 +67,8 @@ class AnswerLine:
 
     def _advance(self) -> None:
         """Let one answer go in each turn of the event loop, so that it is charged before the next."""
-        loop, peer = asyncio.get_running_loop(), next(iter(self._waiting))
-        call, go_on = self._waiting[peer][0]
+        loop = asyncio.get_running_loop()
+        call, go_on = self._waiting.peek()
         if not call.is_cancelled:
             if self._is_crowded() and loop.time() - self._moved_s < PATIENCE_S:
                 loop.call_later(POLL_S, self._advance)
@@ -75,10 +76,7 @@ class AnswerLine:
             while self._is_crowded():
                 self._written_off_bytes += max(SMALL_BYTES, int(self._answers.limit_bytes * STEP_PART))
             self._moved_s = loop.time()
-        line = self._waiting.pop(peer)
-        line.popleft()
-        if line:
-            self._waiting[peer] = line
-        if self._waiting:
+        self._waiting.pop()
+        if self._waiting.count:
             loop.call_soon(self._advance)
         go_on()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from google.protobuf.message import Message
 
+from kvnode.api.admission import Admission
 from kvnode.api.answer_line import AnswerLine
 from kvnode.api.errors import LearnerNotSupportedError
 from kvnode.api.load.cost import CALL_US
@@ -72,11 +73,10 @@ class Gate:
         self.hub = member.hub
         self.now_s = asyncio.get_running_loop().time
         self.meter = Meter(self.now_s())
-        #: The connections that were used lately, by address.
-        self.flows: dict[str, Flow] = {}
+        self.admission = Admission(member)
         #: True after the first signal to stop: probes report it, and new streams are refused.
         self.is_stopping = False
-        self.answer_line = AnswerLine(member.memory.answers)
+        self.answer_line = AnswerLine(member.memory.answers, self.flow)
         #: The tasks of unary calls, to which the event loop has only weak references, with the call if it is
         #: cancellable.
         self._running: dict[asyncio.Task[None], UnaryCall | None] = {}
@@ -158,11 +158,12 @@ class Gate:
         """Return whom a call counts for.  This grants nothing, so it may be slightly out of date."""
         peer = call.peer
         credential = (token_of(call) or call.common_name) if self.member.applier.auth.is_enabled else None
-        flow = self.flows.get(peer)
+        flows = self.admission.flows
+        flow = flows.get(peer)
         if flow is None or flow.credential != credential:
-            if len(self.flows) >= MOST_FLOWS:
-                self.flows.clear()
-            flow = self.flows[peer] = self._identify(call, credential)
+            if len(flows) >= MOST_FLOWS:
+                flows.clear()
+            flow = flows[peer] = self._identify(call, credential)
         return flow
 
     def _identify(self, call: Call, credential: str | None) -> Flow:
@@ -203,16 +204,16 @@ class Gate:
             if caller is not None and access is Access.ROOT:
                 self.member.applier.auth.check_root(caller)
 
-    def charge(self, payload: bytes) -> int:
+    def charge(self, client: bytes, payload: bytes) -> int:
         """Charge a request that may have to wait, unless it is small.  Return what to ``release`` later."""
         if len(payload) <= ANONYMOUS_BYTES:
             return 0
         size_bytes = REQUEST_COPIES * len(payload)
-        self.member.memory.requests.take(size_bytes)
+        self.admission.memory.take(client, size_bytes)
         return size_bytes
 
-    def release(self, size_bytes: int) -> None:
-        self.member.memory.requests.add(-size_bytes)
+    def release(self, client: bytes, size_bytes: int) -> None:
+        self.admission.memory.add(client, -size_bytes)
 
     def fill(self, header: ResponseHeader, *, has_revision: bool = True) -> None:
         """Complete a header; a revision that is already set stays."""
@@ -255,8 +256,8 @@ class Gate:
             has_revision: Whether the header contains the store's revision.
         """
 
-        async def answer(request: RequestT, call: UnaryCall, size_bytes: int) -> None:
-            client, data = self.flow(call).client, b""
+        async def answer(request: RequestT, call: UnaryCall, client: bytes, size_bytes: int) -> None:
+            data = b""
             try:
                 # Calls that arrive together wait for different turns, because each may compute for
                 # milliseconds.
@@ -278,12 +279,13 @@ class Gate:
                 raise StoppedError
             request = request_type.FromString(payload)
             self.admit(call, access)
-            charged_bytes = self.charge(payload)
-            task = asyncio.get_running_loop().create_task(answer(request, call, len(payload)))
+            client = self.flow(call).client
+            charged_bytes = self.charge(client, payload)
+            task = asyncio.get_running_loop().create_task(answer(request, call, client, len(payload)))
             self._running[task] = call if is_cancellable else None
             task.add_done_callback(self._running.pop)
             if charged_bytes:
-                task.add_done_callback(lambda _: self.release(charged_bytes))
+                task.add_done_callback(lambda _: self.release(client, charged_bytes))
             if is_cancellable:
                 call.on_cancel(task.cancel)
 

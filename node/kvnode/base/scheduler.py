@@ -165,9 +165,7 @@ class Scheduler:
         if not any(self._queues.values()) or self._stopped_s is None:
             self._stopped_s = None
             return
-        # While entries are applied, writes wait anyway, and short turns would only make them wait longer.
-        least_s = TURN_S / 2 if self._queues[Priority.APPLY] else LEAST_S
-        self._budget_s = min(max((now_s - self._stopped_s) / 2, least_s), TURN_S)
+        self._budget_s = min(max((now_s - self._stopped_s) / 2, LEAST_S), TURN_S)
         self._promised_s = 0.0
         until_s = now_s + self._budget_s
         try:

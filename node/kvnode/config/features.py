@@ -41,7 +41,6 @@ FEATURES: Mapping[str, Feature] = {
 #: Gates that are accepted but change nothing: the feature does not exist here, or is always on.
 WITHOUT_EFFECT = frozenset(
     {
-        "FastLeaseKeepAlive",
         "LeaseCheckpointPersist",
         "PriorityRequest",
         "StopGRPCServiceOnDefrag",

@@ -22,6 +22,7 @@ from kvnode.server.core.replica import Renewal
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.stats import MemberStats
+from kvnode.server.unapplied import may_affect_leases, unapplied_entries
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError
 
@@ -38,11 +39,11 @@ RENEW_BATCH = 1000
 #: How often the leader checks for expired leases.
 CHECK_S = 0.5
 #: Pause after an entry if more leases have expired.
-PAUSE_S = 0.05
+PAUSE_S = 0.01
 #: Maximum number of leases that one log entry revokes.
-REVOKE_BATCH = 1000
+REVOKE_BATCH = 250
 #: About how many keys one entry deletes at most, because no other entry is applied meanwhile.
-REVOKE_KEYS = 2000
+REVOKE_KEYS = 500
 
 
 #: Maximum number of leases whose remaining time one log entry contains.
@@ -62,6 +63,7 @@ class Leases:
         self, config: NodeConfig, consensus: Consensus, state: State, calls: Calls, stats: MemberStats
     ) -> None:
         self._saves_times = config.feature_gates["LeaseCheckpoint"]
+        self._renews_fast = config.feature_gates["FastLeaseKeepAlive"]
         self._consensus = consensus
         self._state = state
         self._calls = calls
@@ -134,11 +136,15 @@ class Leases:
 
     async def _answer_renewals(self, payload: bytes) -> bytes:
         """Restart the leases' countdown and return each TTL, or 0 for a lease that is gone."""
-        renewal = Renewal(self._consensus.replica, _decode_numbers(payload), self._loop.time())
+        lease_ids = _decode_numbers(payload)
+        renewal = Renewal(self._consensus.replica, lease_ids, self._loop.time())
         if renewal.checkpointed:
             await self._checkpoint([(lease_id, 0) for lease_id in renewal.checkpointed])
-        await self._consensus.confirm_linearizable()
+        await self._consensus.confirm_linearizable(needs_state=not self._renews_fast)
         ttls_s = renewal.finish(self._loop.time())
+        if self._renews_fast and not self._is_final(lease_ids, ttls_s):
+            await self._consensus.confirm_linearizable()
+            ttls_s = renewal.finish(self._loop.time())
         if (following := self._state.applier.following).state.fenced_by:
             # The lease may expire in the cluster that takes over, so promise nothing.  The caller asks again
             # until its timeout, which keeps the lease alive here in case the switch is undone.
@@ -147,6 +153,16 @@ class Leases:
             raise refusal
         self._stats.lease_renewed += sum(ttl_s > 0 for ttl_s in ttls_s)
         return _encode_numbers(ttls_s)
+
+    def _is_final(self, lease_ids: Sequence[int], ttls_s: Sequence[int]) -> bool:
+        """Whether a renewal would get the same answer after all committed entries.
+
+        A follower may have applied them already, and told a client that a lease was granted or revoked.
+        """
+        entries = unapplied_entries(self._consensus.replica)
+        return entries is not None and (
+            not entries or (all(ttls_s) and not may_affect_leases(entries, set(lease_ids)))
+        )
 
     async def _answer_time_to_live(self, payload: bytes) -> bytes:
         lease_id, keys = _TTL.unpack(payload)

@@ -1,10 +1,11 @@
 """Handles messages and requests from other members."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any
+from typing import Any, Final
 
-from kvnode.raft.messages import InstallSnapshot, Message
+from kvnode.raft.messages import InstallSnapshot, Message, Propose
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import MemberId
 from kvnode.server.core.calls import Calls
@@ -16,6 +17,11 @@ from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.data_dir import Identity
 
 __all__ = ["PeerSide", "describe_cluster"]
+
+#: How often to check whether held proposals may go on, and after how many checks or proposals they do anyway.
+HOLD_S: Final = 0.001
+MOST_CHECKS: Final = 500
+MOST_HELD: Final = 256
 
 
 class PeerSide:
@@ -35,6 +41,7 @@ class PeerSide:
         self.member_id = identity.member_id
         self.stats = stats
         self.removed_by_peer = on_removed
+        self._held: list[Message] = []
 
     @property
     def cluster_level(self) -> int:
@@ -48,7 +55,26 @@ class PeerSide:
         return node.leader_id == member_id and len(node.conf_state.voters) > 1
 
     def step(self, message: Message) -> None:
-        self.consensus.step(message)
+        """Handle a message.  Forwarded writes wait while a batch takes several turns to apply.
+
+        A follower limits its writes until it has applied them itself.  If the leader applies more slowly, for
+        example because it has the watchers, it would otherwise fall ever further behind.
+        """
+        if type(message) is Propose and (self._held or self.consensus.applying.is_busy):
+            self._held.append(message)
+            if len(self._held) == 1:
+                self._pass_held(self.state.applier.applied_index, MOST_CHECKS)
+        else:
+            self.consensus.step(message)
+
+    def _pass_held(self, applied_index: int, checks: int) -> None:
+        is_busy = self.consensus.applying.is_busy and self.state.applier.applied_index == applied_index
+        if is_busy and checks and len(self._held) < MOST_HELD:
+            asyncio.get_running_loop().call_later(HOLD_S, self._pass_held, applied_index, checks - 1)
+            return
+        held, self._held = self._held, []
+        for message in held:
+            self.consensus.step(message)
 
     def peer_unreachable(self, member_id: int) -> None:
         self.consensus.node.report_unreachable(MemberId(member_id))

@@ -18,6 +18,7 @@ __all__ = [
     "READ_BYTES_PER_US",
     "REQUEST_US",
     "WRITTEN_BYTES_PER_US",
+    "copies_in",
     "first_key",
     "keys_cost_us",
     "operations_in",
@@ -52,6 +53,13 @@ def ranges_cost_us(store: Store, request: TxnRequest | DeleteRangeRequest) -> in
                 count = 0 if operation.count_only else min(count, max(operation.limit, 0) or count)
             keys += count
     return keys * KEY_US
+
+
+def copies_in(request: TxnRequest) -> int:
+    """Count the puts with ``ignore_value`` in all branches."""
+    return len(
+        [each for each in operations_in(request) if isinstance(each, PutRequest) and each.ignore_value]
+    )
 
 
 def operations_in(

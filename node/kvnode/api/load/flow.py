@@ -13,7 +13,7 @@ HOST: Final = b"host "
 class Flow:
     """One connection of a client.  A client is a user, or else a host."""
 
-    __slots__ = ("client", "credential", "is_root", "peer")
+    __slots__ = ("client", "cost_us", "credential", "is_root", "peer", "read_us")
 
     def __init__(self, client: bytes, peer: str, is_root: bool = False) -> None:
         self.client = client
@@ -21,6 +21,9 @@ class Flow:
         self.is_root = is_root
         #: The token or common name that identified the client.  None while auth is off.
         self.credential: str | None = None
+        #: The cost of its requests in this period, and of its last read.
+        self.cost_us = 0
+        self.read_us = 0
 
 
 def host_of(peer: str) -> bytes:

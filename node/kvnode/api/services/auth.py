@@ -12,6 +12,8 @@ from google.protobuf.message import Message
 
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Access, Gate
+from kvnode.api.load.flow import Flow, host_of
+from kvnode.api.load.usage import PART
 from kvnode.api.port import Call, Method, UnaryHandler, UnaryMethod
 from kvnode.api.services.passwords import Passwords
 from kvnode.api.services.writing import AwaitedWrite
@@ -56,6 +58,7 @@ class AuthService:
         self._gate = gate
         self._member = gate.member
         self._passwords = passwords
+        gate.admission.windows["logins"] = passwords.window
 
     def methods(self) -> Sequence[Method]:
         anybody = partial(self._gate.unary, access=Access.ANYBODY, is_cancellable=True)
@@ -91,7 +94,7 @@ class AuthService:
         member = self._member
         await member.consensus.confirm_linearizable()
         while True:
-            auth_revision = await self._check_password(request.name, request.password)
+            auth_revision = await self._check_password(request.name, request.password, host_of(call.peer))
             payload = encode_authenticate(request.name, member.tokens.new_prefix())
             answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
             if member.applier.auth.revision == auth_revision:
@@ -100,7 +103,7 @@ class AuthService:
         response.token = member.tokens.issue(request.name, auth_revision, response.token)
         return response
 
-    async def _check_password(self, name: str, password: str) -> int:
+    async def _check_password(self, name: str, password: str, host: bytes) -> int:
         """Return the auth revision at which the password was right."""
         auth = self._member.applier.auth
         if not auth.is_enabled:
@@ -108,7 +111,11 @@ class AuthService:
         user, auth_revision = auth.user(name), auth.revision
         if user is not None and user.has_no_password:
             raise NoPasswordUserError
-        if not await self._passwords.matches(password, None if user is None else user.password_hash):
+        # There is no user yet, so the claimed names share their host's part.  Root has a part of its own.
+        flow = Flow(host + b" root" if name == ROOT else host, name)
+        is_right = await self._passwords.matches(password, None if user is None else user.password_hash, flow)
+        self._gate.meter.count(host, None, PART, self._passwords.cost_us)
+        if not is_right:
             logger.warning("a login with a wrong name or password was refused", extra={"user": name[:100]})
             raise AuthFailedError
         return auth_revision
@@ -119,14 +126,14 @@ class AuthService:
         """Add a user; only the password's hash enters the log."""
         password, request.password, request.hashedPassword = request.password, "", ""
         if not request.options.no_password:
-            request.hashedPassword = await self._hashed(password)
+            request.hashedPassword = await self._hashed(password, call)
         return await self._change(CommandKind.USER_ADD, request, call)
 
     async def user_change_password(self, request: pb.AuthUserChangePasswordRequest, call: Call) -> Message:
         """Change a user's password; with an empty one, the user can no longer log in."""
         password, request.password, request.hashedPassword = request.password, "", ""
         if password:
-            request.hashedPassword = await self._hashed(password)
+            request.hashedPassword = await self._hashed(password, call)
         return await self._change(CommandKind.USER_CHANGE_PASSWORD, request, call)
 
     async def user_get(self, request: pb.AuthUserGetRequest, call: Call) -> pb.AuthUserGetResponse:
@@ -172,8 +179,8 @@ class AuthService:
         # Auth may have been enabled in the meantime.
         self._member.applier.auth.check_root(asker)
 
-    async def _hashed(self, password: str) -> str:
-        return base64.b64encode(await self._passwords.hashed(password)).decode()
+    async def _hashed(self, password: str, call: Call) -> str:
+        return base64.b64encode(await self._passwords.hashed(password, self._gate.flow(call))).decode()
 
     async def _change(self, kind: CommandKind, request: Message, call: Call) -> Message:
         payload = request.SerializeToString()

@@ -15,9 +15,8 @@ from google.protobuf.message import Message
 
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
-from kvnode.api.load.cost import operations_in, ranges_cost_us
+from kvnode.api.load.cost import copies_in, operations_in, ranges_cost_us
 from kvnode.api.port import Method, StreamMethod, UnaryCall, UnaryMethod
-from kvnode.api.services.copying_writes import CopyingWrites, copies_in
 from kvnode.api.services.large_responses import LargeResponses
 from kvnode.api.services.large_writes import check_write_fits
 from kvnode.api.services.long_ranges import LongRanges
@@ -65,7 +64,6 @@ class KvService:
         self._member: MemberPort = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
-        self._copying = CopyingWrites(gate.member.config.request_timeout_s, gate.member.memory.writes_bytes)
         self._large = LargeResponses(gate)
         self._max_txn_ops = gate.member.config.max_txn_ops
 
@@ -88,25 +86,25 @@ class KvService:
         key, is_serializable = read_get(payload)
         if key:  # a plain get is always valid
             self._gate.check_service(call, allowed_on_learner=is_serializable)
-            Read(self._gate, self._long_ranges, payload, key, call).start(is_serializable)
+            Read(self._gate, self._long_ranges, payload, key, call).submit(is_serializable)
             return
         request = RangeRequest.FromString(payload)
         self._gate.check_service(call, allowed_on_learner=request.serializable)
         check_range(request)
-        Read(self._gate, self._long_ranges, payload, request, call).start(request.serializable)
+        Read(self._gate, self._long_ranges, payload, request, call).submit(request.serializable)
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
         key = read_put(payload)[0]
         if key:  # a plain put is always valid
-            self._write(CommandKind.PUT, payload, call, [key]).start()
+            self._write(CommandKind.PUT, payload, call, [key]).submit()
             return
         request = PutRequest.FromString(payload)
         check_put(request)
         if len(request.key) > LONG_KEY_BYTES:
             self._check_fits(TxnRequest(success=[RequestOp(request_put=request)]), call)
         write = self._write(CommandKind.PUT, payload, call, [request.key], request.prev_kv)
-        self._start(write, 1 if request.ignore_value else 0)
+        write.submit(1 if request.ignore_value else 0)
 
     def delete_range(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
@@ -115,14 +113,14 @@ class KvService:
         write = self._write(CommandKind.DELETE_RANGE, payload, call, [request.key], True)
         if request.range_end:
             self._weigh(write, request)
-        write.start()
+        write.submit()
 
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
         self._gate.check_service(call)
         update = read_puts(payload, self._max_txn_ops)
         if update is not None:
-            self._write(CommandKind.TXN, payload, call, update.keys).start()
+            self._write(CommandKind.TXN, payload, call, update.keys).submit()
             return
         check_txn_size(payload, self._max_txn_ops)
         request = TxnRequest.FromString(payload)
@@ -130,7 +128,7 @@ class KvService:
         if puts is not None:
             if len(payload) > LONG_KEY_BYTES and any(len(put.key) > LONG_KEY_BYTES for put in puts):
                 self._check_fits(request, call)
-            self._write(CommandKind.TXN, payload, call, [put.key for put in puts], puts[0].prev_kv).start()
+            self._write(CommandKind.TXN, payload, call, [put.key for put in puts], puts[0].prev_kv).submit()
             return
         check_txn(request, self._max_txn_ops)
         try:
@@ -145,9 +143,9 @@ class KvService:
                 CommandKind.TXN, payload, call, [op.key for op in operations_in(request)], True
             )
             self._weigh(write, request)
-            self._start(write, copies_in(request))
+            write.submit(copies_in(request))
             return
-        Read(self._gate, self._long_ranges, payload, request, call).start(_is_serializable(request))
+        Read(self._gate, self._long_ranges, payload, request, call).submit(_is_serializable(request))
 
     def _weigh(self, write: UnaryWrite, request: TxnRequest | DeleteRangeRequest) -> None:
         """Check the memory for a write's ranges, and add their cost."""
@@ -184,7 +182,7 @@ class KvService:
         write = self._write(CommandKind.COMPACT, payload, call, [])
         if is_physical:
             write.reply = self._reply_when_deleted
-        write.start()
+        write.submit()
 
     def _write(
         self, kind: CommandKind, payload: bytes, call: UnaryCall, keys: list[bytes], has_pairs: bool = False
@@ -194,12 +192,6 @@ class KvService:
         return UnaryWrite(
             self._gate, call, kind, payload, keys, self._reply_with_pairs if has_pairs else None
         )
-
-    def _start(self, write: UnaryWrite, copies: int) -> None:
-        if copies:
-            self._copying.add(write.call, copies, write.size_bytes, write.propose, write.finish)
-        else:
-            write.start()
 
     def _reply_when_deleted(self, write: UnaryWrite, response: Message) -> None:
         _CompactionWaiter(self._member, partial(write.send, response)).check()

@@ -108,7 +108,9 @@ class LeaseService:
                 response.TTL = outcome
                 call.reply(response.SerializeToString())
 
-        gate.meter.count(gate.flow(call).client, None, OTHER, REQUEST_US, len(payload))
+        flow = gate.flow(call)
+        flow.cost_us += REQUEST_US
+        gate.meter.count(flow.client, None, OTHER, REQUEST_US, len(payload))
         member = gate.member
         (member.passing if member.applier.following.is_on else member.leases).renew(request.ID, done)
 

@@ -126,7 +126,6 @@ class LoadService:
         meter, now_s = self._gate.meter, self._loop.time()
         self._sizes.append(self._size())
         self._periods += 1
-        self._gate.flows.clear()
         meter.clients.begin_period(now_s)
         meter.prefixes.begin_period(now_s)
         if self._periods % GROWTH_PERIODS == 0:

@@ -2,7 +2,7 @@
 
 An answer shows the state at the moment when its reading began, and compactions wait for it.
 
-Readings take turns while their unfinished answers are small enough to be held in memory.  Above that limit,
+Clients take turns while the unfinished answers are small enough to be held in memory.  Above that limit,
 one is read to its end before the next one goes on.  Readings of few keys have their own queue, so that they
 don't wait behind a huge one.  While the memory budget is tight, a range only notes where its pairs are, and
 they are sent from disk.  What can't be left there is refused once it no longer fits.
@@ -12,7 +12,7 @@ that syncs of the log wait behind only a few reads.
 """
 
 import time
-from collections import deque
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -22,6 +22,7 @@ from typing import Final
 from kvnode.api.from_disk import FromDisk, Part, counted, measured
 from kvnode.api.gate import REQUEST_COPIES, Gate
 from kvnode.api.load.cost import READ_BYTES_PER_US, first_key
+from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
 from kvnode.api.load.usage import PART, prefix_of
 from kvnode.api.port import UnaryCall, sender_in_parts
@@ -38,7 +39,7 @@ from kvnode.storage.values import LARGE_BYTES
 
 __all__ = ["LongRanges"]
 
-#: Readings that may wait in a queue; above this, new ones are refused.
+#: Readings that may wait in a queue; above this, the client with the most loses one.
 LIMIT_COUNT: Final = 10_000
 #: Memory of a queue's unfinished answers, and of pairs to be sorted for them, above which they no longer take
 #: turns.
@@ -67,9 +68,14 @@ class _Reading:
 
 class _Queue:
     def __init__(self) -> None:
-        #: A reading stays first during its step.
-        self.readings: deque[_Reading] = deque()
+        self.waiting: FairQueue[_Reading] = FairQueue()
+        #: The reading that takes the next step.  It is None only while none waits.
+        self.current: _Reading | None = None
         self.held_bytes = 0
+        self.held_by: Counter[bytes] = Counter()
+
+    def advance(self) -> None:
+        self.current = self.waiting.pop() if self.waiting.count else None
 
 
 class LongRanges:
@@ -92,7 +98,7 @@ class LongRanges:
             check: raises if the caller has lost this permission; called before a later answer is sent.
 
         Raises:
-            KvError: The requested revision can't be read, or too many readings wait.
+            KvError: The requested revision can't be read, or there is no memory.
         """
         view = View(self._member.applier.store)
         read, steps = _begin(view, request)
@@ -101,8 +107,6 @@ class LongRanges:
         except StopIteration:
             return b"".join((self._gate.encoded_header(view.revision), *read.parts()))
         queue = self._short if read.is_short else self._long
-        if len(queue.readings) >= LIMIT_COUNT:
-            raise TooManyRequestsError
         if queue.held_bytes > LIMIT_BYTES or self._member.memory.is_tight:
             # There is no room for what the first step has read.
             (read, steps), step = _begin(view, request), None
@@ -113,43 +117,45 @@ class LongRanges:
         reading = _Reading(
             call, check, read, steps, size_bytes, self._gate.flow(call), prefix, self._gate.now_s()
         )
-        self._member.memory.requests.take(reading.request_bytes)
+        self._gate.admission.memory.take(reading.flow.client, reading.request_bytes)
         view.hold()
         self._charge(queue, reading, read.held_bytes)
         reading.steps = steps if step is None else chain([step], steps)
-        queue.readings.append(reading)
-        if len(queue.readings) == 1:
+        queue.waiting.push(reading.flow, reading)
+        if queue.current is None:
+            queue.advance()
             this_scheduler().start(self._steps(queue), Priority.CLIENT, partial(self._ended, queue))
+        elif queue.waiting.count >= LIMIT_COUNT:
+            for dropped in queue.waiting.drop_heaviest():
+                self._remove(queue, dropped, TooManyRequestsError())
         return None
 
     def _ended(self, queue: _Queue, result: object) -> None:
         """Empty the queue if a prefetch has failed, because nothing would take its steps any longer."""
-        while isinstance(result, Exception) and queue.readings:
-            _fail(queue.readings[0].call, result)
-            self._remove_first(queue)
+        while isinstance(result, Exception) and queue.current is not None:
+            self._remove(queue, queue.current, result)
 
     def _steps(self, queue: _Queue) -> Steps[None]:
-        while True:
-            reading, step = queue.readings[0], None
+        while (reading := queue.current) is not None:
+            step = None
             # Not charged during its own step, because the transport charges a finished answer.
             self._charge(queue, reading, 0)
             begun_s = time.perf_counter()
             try:
                 step = self._step(queue, reading)
             except StopIteration:
-                self._remove_first(queue)
+                self._remove(queue, reading)
             except Exception as error:  # the other readings must go on
-                _fail(reading.call, error)
-                self._remove_first(queue)
+                self._remove(queue, reading, error)
             cost_us = int((time.perf_counter() - begun_s) * 1e6)
             self._gate.meter.count(reading.flow.client, reading.prefix, PART, cost_us)
             del reading
-            if not queue.readings:
+            if queue.current is None:
                 return
             yield step
 
     def _step(self, queue: _Queue, reading: _Reading) -> Step:
-        """Take a step of the first reading.  Raise ``StopIteration`` once it is over."""
+        """Take a step of the current reading.  Raise ``StopIteration`` once it is over."""
         if reading.call.is_cancelled:
             raise StopIteration
         store = self._member.applier.store
@@ -169,14 +175,15 @@ class LongRanges:
             read.stored.looks_ahead = not memory.is_tight
             read.leave_on_disk()
             self._charge(queue, reading, read.held_bytes)
-        # Small readings go on even if clients that don't read have filled the account.
-        if queue.held_bytes > memory.answers.reserve_bytes and (
+        # A client with small readings goes on even if others have filled the account.
+        if queue.held_by[reading.flow.client] * len(queue.held_by) > memory.answers.reserve_bytes and (
             memory.answers.room_bytes < 0 or not memory.process_has_room(range_read.STEP_BYTES)
         ):
             memory.answers.refusals += 1
             raise memory.answers.refusal("ask for fewer keys at a time")
         if queue.held_bytes <= LIMIT_BYTES:
-            queue.readings.rotate(-1)
+            queue.waiting.push(reading.flow, reading)
+            queue.advance()
         return step
 
     def _answer(self, reading: _Reading) -> None:
@@ -199,15 +206,24 @@ class LongRanges:
         took_s = self._gate.now_s() - arrived_s
         self._gate.meter.count(client, prefix, PART, size_bytes // READ_BYTES_PER_US, 0, size_bytes, took_s)
 
-    def _remove_first(self, queue: _Queue) -> None:
-        reading = queue.readings.popleft()
+    def _remove(self, queue: _Queue, reading: _Reading, error: Exception | None = None) -> None:
+        if error is not None:
+            # The caller must not keep the error in a variable: its traceback holds the unfinished answer.
+            self._gate.fail(
+                reading.call, reading.flow.client, reading.prefix, refusal_for(error, "a long range")
+            )
+        if reading is queue.current:
+            queue.advance()
         self._charge(queue, reading, 0)
-        self._member.memory.requests.add(-reading.request_bytes)
+        self._gate.release(reading.flow.client, reading.request_bytes)
         reading.read.view.release()
 
     def _charge(self, queue: _Queue, reading: _Reading, held_bytes: int) -> None:
         change_bytes, reading.held_bytes = held_bytes - reading.held_bytes, held_bytes
         queue.held_bytes += change_bytes
+        queue.held_by[reading.flow.client] += change_bytes
+        if not queue.held_by[reading.flow.client]:
+            del queue.held_by[reading.flow.client]
         self._member.memory.answers.add(change_bytes)
 
 
@@ -217,12 +233,6 @@ def _begin(view: View, request: RangeRequest | TxnRequest) -> tuple[RangeRead | 
         return txn, txn.steps()
     read = RangeRead(view, request)
     return read, read.steps(range_read.SHORT_BYTES)
-
-
-def _fail(call: UnaryCall, error: Exception) -> None:
-    # The caller must not keep the error in a variable: its traceback holds the unfinished answer.
-    refusal = refusal_for(error, "a long range")
-    call.fail(refusal.code, refusal.message)
 
 
 def _is_faster_from_disk(read: RangeRead, call: UnaryCall) -> bool:

@@ -1,7 +1,7 @@
 """Hashes and compares passwords without delaying other requests.
 
 bcrypt takes tens of milliseconds on purpose.  It releases the GIL meanwhile, so it can run in threads, and a
-few are enough.  The queue for them is limited: a flood of logins delays only logins.
+few are enough.  Clients take turns at them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
-from kvnode.server.errors import StoppedError, TooManyRequestsError
+from kvnode.api.load.flow import Flow
+from kvnode.api.load.window import Window
+from kvnode.api.slots import slot_in
+from kvnode.server.errors import StoppedError
 from kvnode.status import KvError
 
 __all__ = ["PasswordTooLongError", "Passwords"]
@@ -41,12 +44,16 @@ class Passwords:
         self._cost = cost
         #: Created when first needed.
         self._threads: ThreadPoolExecutor | None = None
-        self._waiting = 0
+        #: At most half of the cores, because other work needs the rest.
+        self._workers = max(1, (os.cpu_count() or 1) // 2)
+        self.window = Window(asyncio.get_running_loop().call_soon, self._workers, _LIMIT_COUNT)
+        #: The time of one hash: 60 ms at the default cost.
+        self.cost_us = 60 << cost
         self._is_closed = False
         #: Stands in for the hash of users who don't exist: no password has it, and comparing takes as long.
         self._impossible_hash = b"$2b$%02d$" % cost + b"." * 53
 
-    async def hashed(self, password: str) -> bytes:
+    async def hashed(self, password: str, flow: Flow) -> bytes:
         """Return the hash of a new password.
 
         Raises:
@@ -56,9 +63,9 @@ class Passwords:
         data = password.encode()
         if len(data) > MAX_PASSWORD_BYTES:
             raise PasswordTooLongError
-        return await self._run(lambda: _hash(data, self._cost))
+        return await self._run(flow, lambda: _hash(data, self._cost))
 
-    async def matches(self, password: str, password_hash: bytes | None) -> bool:
+    async def matches(self, password: str, password_hash: bytes | None, flow: Flow) -> bool:
         """Whether a password matches a hash.
 
         Without a hash the result is False, but takes as long as any other.  Otherwise the time would reveal
@@ -69,9 +76,9 @@ class Passwords:
         """
         data = password.encode()
         if password_hash is None:
-            await self._run(lambda: _matches(data, self._impossible_hash))
+            await self._run(flow, lambda: _matches(data, self._impossible_hash))
             return False
-        return await self._run(lambda: _matches(data, password_hash))
+        return await self._run(flow, lambda: _matches(data, password_hash))
 
     def close(self) -> None:
         """Accept no more work; calls that wait fail with ``StoppedError``."""
@@ -79,24 +86,19 @@ class Passwords:
         if self._threads is not None:
             self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def _run(self, work: Callable[[], ResultT]) -> ResultT:
-        if self._is_closed:
-            raise StoppedError
-        if self._waiting >= _LIMIT_COUNT:
-            raise TooManyRequestsError
-        if self._threads is None:
-            # At most half of the cores, because other work needs the rest.
-            workers = max(1, (os.cpu_count() or 1) // 2)
-            self._threads = ThreadPoolExecutor(workers, thread_name_prefix="kvnode-password")
-        self._waiting += 1
+    async def _run(self, flow: Flow, work: Callable[[], ResultT]) -> ResultT:
         try:
-            return await asyncio.get_running_loop().run_in_executor(self._threads, work)
+            async with slot_in(self.window, flow):
+                if self._is_closed:
+                    raise StoppedError
+                if self._threads is None:
+                    self._threads = ThreadPoolExecutor(self._workers, thread_name_prefix="kvnode-password")
+                return await asyncio.get_running_loop().run_in_executor(self._threads, work)
         except asyncio.CancelledError:
             if self._is_closed:
                 raise StoppedError from None
+            self.window.expire(0.0)  # frees the places of clients that have left
             raise
-        finally:
-            self._waiting -= 1
 
 
 def _hash(password: bytes, cost: int) -> bytes:

@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US
 from kvnode.api.load.usage import PART, READ, prefix_of
+from kvnode.api.load.window import Window
 from kvnode.api.port import RpcError, StreamCall
+from kvnode.api.slots import slot_in
 from kvnode.api.streams import parse
 from kvnode.apply.checks import check_range
 from kvnode.auth.caller import Caller
@@ -57,7 +59,11 @@ class RangeStreams:
         #: The most that a piece can have.  The number of readers limits this memory, so no list is refused.
         self._piece_bytes = 3 * self._member.config.max_request_bytes
         readers = self._answers.limit_bytes // 4 // self._piece_bytes
-        self._readers = asyncio.Semaphore(max(1, min(READERS, readers)))
+        # The memory for streams limits how many wait.
+        self._readers = Window(
+            asyncio.get_running_loop().call_soon, max(1, min(READERS, readers)), sys.maxsize
+        )
+        gate.admission.windows["range_streams"] = self._readers
         #: Streams take turns to prefetch, so that syncs of the log wait behind only a few reads.
         self._prefetching = asyncio.Lock()
 
@@ -83,6 +89,7 @@ class RangeStreams:
         self, request: RangeRequest, call: StreamCall, caller: Caller | None, meter: Callable[..., None]
     ) -> None:
         cursor, target_bytes = _Cursor(self._member, request), self._member.config.max_request_bytes
+        flow = self._gate.flow(call)
         fields: list[bytes] = []
 
         async def write(before: bytes = b"", after: bytes = b"") -> None:
@@ -95,7 +102,7 @@ class RangeStreams:
             meter(len(response) // READ_BYTES_PER_US, 0, len(response))
             await call.write(stream_prefix(len(response)), response)
 
-        async with self._readers:
+        async with slot_in(self._readers, flow):
             count = await self._finish(cursor.count(), meter)
         has_more = not request.count_only and 0 < request.limit < count
         cursor.left = 0 if request.count_only else request.limit if has_more else count
@@ -104,7 +111,7 @@ class RangeStreams:
             if fields:
                 wanted = _adjusted(wanted, sum(map(len, fields)), target_bytes)
                 await write()
-            async with self._readers:
+            async with slot_in(self._readers, flow):
                 await self._gate.answer_line.wait(call)
                 self._answers.add(self._piece_bytes)
                 try:

@@ -10,8 +10,9 @@ import time
 
 from kvnode.api.answer_line import SMALL_BYTES
 from kvnode.api.gate import Gate
-from kvnode.api.load.cost import READ_BYTES_PER_US, REQUEST_US, first_key
+from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, first_key
 from kvnode.api.load.usage import READ, prefix_of
+from kvnode.api.load.window import Ticket
 from kvnode.api.port import UnaryCall
 from kvnode.api.services.long_ranges import LongRanges
 from kvnode.mvcc.view import View
@@ -23,7 +24,7 @@ from kvnode.status import KvError
 __all__ = ["Read"]
 
 
-class Read:
+class Read(Ticket):
     """One checked request, until it is answered or ``long_ranges`` takes it over.
 
     Args:
@@ -38,6 +39,10 @@ class Read:
         request: bytes | RangeRequest | TxnRequest,
         call: UnaryCall,
     ) -> None:
+        flow = gate.flow(call)
+        # Only the answer shows what a read costs, so expect it to be like the connection's last one.
+        cost_us = max(flow.read_us, REQUEST_US if isinstance(request, bytes) else CALL_US)
+        super().__init__(flow, cost_us, len(payload), gate.now_s())
         self._gate = gate
         self._long_ranges = long_ranges
         self._payload = payload
@@ -45,19 +50,29 @@ class Read:
         self._call = call
         self._charged_bytes = 0
         self._scanned_us = 0
-        self.flow = gate.flow(call)
-        self.arrived_s = gate.now_s()
 
-    def start(self, is_serializable: bool) -> None:
+    def submit(self, is_serializable: bool) -> None:
         """Answer at once if ``is_serializable``, otherwise when local state is known to be current."""
         if is_serializable:
+            self.flow.cost_us += self.cost_us
             self._answer(None)
         else:
-            self._charged_bytes = self._gate.charge(self._payload)
-            self._gate.linearizable(self._answer)
+            admission = self._gate.admission
+            self._charged_bytes = self._gate.charge(self.flow.client, self._payload)
+            admission.enter(admission.reads, self)
+
+    def start(self) -> None:
+        self._gate.linearizable(self._answer)
+
+    def refuse(self, error: KvError) -> None:
+        self._answer(error)
+
+    def is_abandoned(self) -> bool:
+        return self._call.is_cancelled
 
     def _answer(self, error: KvError | None) -> None:
         gate = self._gate
+        self.leave()
         self._release()
         if error is not None:
             self._end(error)
@@ -66,7 +81,7 @@ class Read:
             gate.check_filled()
             response = self._execute()
             if response is not None and len(response) > SMALL_BYTES and gate.answer_line.must_wait():
-                self._charged_bytes = gate.charge(self._payload)
+                self._charged_bytes = gate.charge(self.flow.client, self._payload)
                 gate.answer_line.join(self._call, self._answer_large)
             else:
                 self._end(response)
@@ -90,14 +105,14 @@ class Read:
             self._call.reply(outcome)
         elif outcome is not None:
             gate.fail(self._call, client, prefix, outcome)
-        cost_us = REQUEST_US + self._scanned_us + sent_bytes // READ_BYTES_PER_US
+        cost_us = self.flow.read_us = REQUEST_US + self._scanned_us + sent_bytes // READ_BYTES_PER_US
         gate.meter.count(
             client, prefix, READ, cost_us, len(self._payload), sent_bytes, gate.now_s() - self.arrived_s
         )
 
     def _release(self) -> None:
         if self._charged_bytes:
-            self._gate.release(self._charged_bytes)
+            self._gate.release(self.flow.client, self._charged_bytes)
             self._charged_bytes = 0
 
     def _execute(self) -> bytes | None:

@@ -20,6 +20,7 @@ from kvnode.api.catch_up import CatchUp
 from kvnode.api.from_disk import FRAGMENT, FromDisk
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import CALL_US, EVENT_US, READ_BYTES_PER_US
+from kvnode.api.load.flow import USER
 from kvnode.api.load.usage import OTHER, prefix_of
 from kvnode.api.port import REQUEST_OVERHEAD_BYTES, Method, StreamCall, StreamMethod
 from kvnode.api.services.readers import Reader
@@ -82,7 +83,9 @@ class WatchService:
 
     async def watch(self, call: StreamCall) -> None:
         """Serve one stream until the client cancels it."""
-        self._room.take(call.peer, STREAM_BYTES)
+        flow = self._gate.flow(call)
+        is_known = flow.client.startswith(USER) or not self._gate.member.applier.auth.is_enabled
+        self._room.take(flow, STREAM_BYTES, may_displace=is_known)
         stream = _WatchStream(
             self._gate,
             call,
@@ -111,7 +114,7 @@ class WatchService:
             self.catch_up.stream_closed()
             writer.cancel()
             stream.drop_queued()
-            self._room.release(stream.peer, STREAM_BYTES)
+            self._room.release(flow, STREAM_BYTES)
 
 
 def _check_nothing(deleted: Container[str]) -> Iterator[None]:
@@ -173,7 +176,6 @@ class _WatchStream:
         self._room = room
         self._from_disk = from_disk
         self._reader = Reader(gate, call)
-        self.peer = call.peer
         self.flow = gate.flow(call)
         self._member = gate.member
         self._call = call
@@ -199,6 +201,7 @@ class _WatchStream:
         # Kept, because compiled code may not find two bound methods equal.
         self._listener: Callable[[Container[str]], Iterator[None]] = self._check_permissions
         self._member.state.auth_changes.listeners.add(self._listener)
+        room.add_stream(self.flow, self, self._shed)
 
     # Called by the watch hub.
 
@@ -309,6 +312,7 @@ class _WatchStream:
     def close(self) -> None:
         """End all watches; the writer ends once the queue is empty."""
         self._is_closed = True
+        self._room.remove_stream(self.flow, self)
         self._has_queued.set()
         watches, self._watches, self._watchers = self._watches, {}, {}
         this_scheduler().start(_each(watches, self._end_watcher), Priority.CLIENT)
@@ -346,6 +350,8 @@ class _WatchStream:
             self._respond(WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason))
             return
         except KvError as error:
+            if error.code is StatusCode.RESOURCE_EXHAUSTED:
+                self._gate.meter.count_refusal(self.flow.client, prefix_of(request.key))
             # etcd omits the usual prefix here, except for this one error.
             reason = error.message if isinstance(error, CompactedError) else str(error.args[0])
             self._respond(WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason))
@@ -362,11 +368,11 @@ class _WatchStream:
             self._start_progress_timer()
 
     def _new_watcher(self, spec: WatchSpec) -> Watcher:
-        self._room.take(self.peer, watch_bytes(spec))
+        self._room.take(self.flow, watch_bytes(spec))
         try:
             return self._member.hub.create(spec, self)
         except KvError:
-            self._room.release(self.peer, watch_bytes(spec))
+            self._room.release(self.flow, watch_bytes(spec))
             raise
 
     def _check_permissions(self, deleted: Container[str]) -> Iterator[None]:
@@ -385,12 +391,24 @@ class _WatchStream:
         self._end_watcher(watcher)
         self._respond(WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason))
 
+    def _shed(self, error: KvError) -> int:
+        """End the newest watch, or else the stream, for a lighter client.  Return the freed bytes."""
+        if not self._watchers:
+            self._room.remove_stream(self.flow, self)
+            self._end(error)
+            return STREAM_BYTES
+        watch_id = next(reversed(self._watchers))
+        watcher = self._watchers[watch_id]
+        self._gate.meter.count_refusal(self.flow.client, prefix_of(watcher.spec.key))
+        self._cancel(watch_id, str(error.args[0]))
+        return watch_bytes(watcher.spec)
+
     def _end_watcher(self, watcher: Watcher) -> None:
         self._member.hub.cancel(watcher)
         self._release(watcher)
 
     def _release(self, watcher: Watcher) -> None:
-        self._room.release(self.peer, watch_bytes(watcher.spec))
+        self._room.release(self.flow, watch_bytes(watcher.spec))
         self._gate.meter.count_watches(self.flow.client, prefix_of(watcher.spec.key), -1)
 
     def _report_progress(self) -> None:

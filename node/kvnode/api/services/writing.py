@@ -1,4 +1,4 @@
-"""Takes a client's write to the log, and counts it.
+"""Takes a client's write through the admission to the log, and counts it.
 
 A write that waits is an object rather than closures, for the same reason as a ``Read``.
 """
@@ -11,9 +11,11 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from kvnode.api.admission import COPY_US
 from kvnode.api.gate import Gate
-from kvnode.api.load.cost import READ_BYTES_PER_US, REQUEST_US, WRITTEN_BYTES_PER_US, keys_cost_us
+from kvnode.api.load.cost import KEY_US, READ_BYTES_PER_US, REQUEST_US, WRITTEN_BYTES_PER_US, keys_cost_us
 from kvnode.api.load.usage import PART, WRITE, prefix_of
+from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.written import Written, as_message
@@ -24,7 +26,7 @@ from kvnode.status import KvError
 __all__ = ["AwaitedWrite", "UnaryWrite"]
 
 
-class Write:
+class Write(Ticket):
     """One checked command.  ``keys`` are those that it names; add the cost of others to ``cost_us``."""
 
     def __init__(
@@ -36,28 +38,53 @@ class Write:
         caller: Caller | None,
         keys: list[bytes],
     ) -> None:
-        self.flow = gate.flow(call)
-        self.size_bytes = len(payload)
-        self.arrived_s = gate.now_s()
-        self._base_us = REQUEST_US + len(payload) // WRITTEN_BYTES_PER_US
-        self.cost_us = self._base_us + keys_cost_us(gate.hub, keys, len(payload))
+        base_us = REQUEST_US + len(payload) // WRITTEN_BYTES_PER_US
+        cost_us = base_us + keys_cost_us(gate.hub, keys, len(payload))
+        if caller is not None:
+            cost_us += len(keys) * KEY_US  # the check of each permission
+        super().__init__(gate.flow(call), cost_us, len(payload), gate.now_s())
+        self._base_us = base_us
         self._gate = gate
         self._kind = kind
         self._payload = payload
         self._caller = caller
         self._prefix = prefix_of(keys[0]) if keys else None
 
+    def submit(self, copies: int = 0) -> None:
+        """Propose it when its turn comes.  ``copies`` is the number of its puts with ``ignore_value``."""
+        admission = self._gate.admission
+        window = admission.copies if copies else admission.writes
+        self.cost_us = max(self.cost_us, copies * COPY_US)
+        try:
+            delay_s = (
+                0.0 if admission.pace is None else admission.pace(self._kind, self._payload, self._caller)
+            )
+            if delay_s > 0:
+                admission.enter_later(window, self, delay_s)
+                return
+        except KvError as error:
+            self.refuse(error)
+            return
+        admission.enter(window, self)
+
     def start(self) -> None:
-        self.propose(self.finish)
-
-    def propose(self, done: Callable[[Any], None]) -> None:
         payload, self._payload = self._payload, b""  # the proposal has a copy
-        self._gate.member.consensus.propose(self._kind, payload, done, self._caller)
+        self._gate.member.consensus.propose(self._kind, payload, self._finish, self._caller)
 
-    def finish(self, result: object) -> None:
-        is_failure = not isinstance(result, Written) and isinstance(result, KvError)
-        # The estimate would reveal keys and watchers to a user without permission.
-        self._answer(result, self._base_us if is_failure else self.cost_us)
+    def refuse(self, error: KvError) -> None:
+        self._payload = b""  # the error's traceback may keep this object
+        # The whole estimate would reveal keys and watchers to a user without permission.
+        self._answer(error, self._base_us)
+
+    def _finish(self, result: object) -> None:
+        self.leave()
+        # Compiled, the first test is much faster than the second.
+        if isinstance(result, Written) or not isinstance(result, KvError):
+            self._gate.admission.own_writes += 1
+            self._gate.admission.own_cost_us += self.cost_us
+            self._answer(result, self.cost_us)
+        else:
+            self.refuse(result)
 
     def _answer(self, result: Any, cost_us: int) -> None:
         raise NotImplementedError  # abstract: implemented by each kind of write
@@ -78,6 +105,9 @@ class UnaryWrite(Write):
         super().__init__(gate, call, kind, payload, gate.caller(call), keys)
         self.call = call
         self.reply = reply
+
+    def is_abandoned(self) -> bool:
+        return self.call.is_cancelled
 
     def _answer(self, result: Any, cost_us: int) -> None:
         gate, client, answer = self._gate, self.flow.client, b""
@@ -114,7 +144,7 @@ class AwaitedWrite(Write):
         """Make the write; raises ``KvError``."""
         result: asyncio.Future[Message | Written] = asyncio.get_running_loop().create_future()
         self._resolve = resolver(result)
-        self.start()
+        self.submit()
         return as_message(await result)
 
     def _answer(self, result: Any, cost_us: int) -> None:

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Final
 
 from kvnode.api.gate import Gate
@@ -28,6 +29,14 @@ def load_metrics(gate: Gate) -> Iterator[Family]:
         "New records under the prefixes that grew fastest in the last minute, by rank.",
         _ranked(meter.growth, "written_bytes", now_s),
     )
+    windows = [((("kind", name),), window) for name, window in gate.admission.windows.items()]
+    for kind, name, text, field in (
+        ("gauge", "waiting_requests", "Requests that wait for their turn", "waiting.count"),
+        ("counter", "delayed_total", "Requests that had to wait for their turn", "delayed"),
+        ("counter", "refused_total", "Requests that were refused or given up while they waited", "refused"),
+    ):
+        values = [(labels, attrgetter(field)(window)) for labels, window in windows]
+        yield labelled(kind, f"kvnode_admission_{name}", f"{text}, by kind.", values)
 
 
 def _ranked(table: Table, field: str, now_s: float) -> list[tuple[Labels, float]]:

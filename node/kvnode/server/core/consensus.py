@@ -235,8 +235,10 @@ class Consensus:
         self.propose(kind, payload, resolver(response), caller)
         return as_message(await response)
 
-    async def confirm_linearizable(self) -> None:
+    async def confirm_linearizable(self, *, needs_state: bool = True) -> None:
         """``linearizable`` as a coroutine, for rare calls.  These work even while clients' reads are refused.
+
+        Without ``needs_state``, it waits only until a quorum has confirmed the leader and its commit index.
 
         Raises:
             KvError: No quorum answered in time.
@@ -244,7 +246,7 @@ class Consensus:
         if self.is_stopping:
             raise RequestTimeoutError
         confirmed: asyncio.Future[None] = self._loop.create_future()
-        self._reads.add(resolver(confirmed), self._loop.time(), is_urgent=True)
+        self._reads.add(resolver(confirmed), self._loop.time(), is_urgent=True, needs_state=needs_state)
         self.wake()
         await confirmed
 

@@ -54,8 +54,8 @@ class _Waiting:
 class Proposals:
     """The writes that this member has accepted and not answered yet."""
 
-    #: Maximum number of writes and bytes to hold.  More are refused at once, so that overload causes errors
-    #: and does not use up the member's memory.
+    #: Maximum number of writes and bytes to hold; more are refused.  Clients wait in the admission, so
+    #: this is reached only while nothing is applied for seconds.
     LIMIT_COUNT: Final = 10_000
     LIMIT_BYTES: Final = 128 * 2**20
     #: Extra room for the member's own commands: expired leases, lease checkpoints, alarms.

@@ -64,6 +64,8 @@ class Reads:
         self.ready: deque[ReadDone] = deque()
         #: Waiting reads that are answered before others.
         self._urgent: set[ReadDone] = set()
+        #: Those of them that wait only for their round.
+        self._stateless: set[ReadDone] = set()
         self.leader_lost_s: float | None = None
         self.failed = 0
         self.slow = 0
@@ -72,7 +74,7 @@ class Reads:
         confirmed = sum(len(batch) for _, batch in self._confirmed)
         return len(self._arrived) + len(self._asked) + confirmed + len(self.ready)
 
-    def add(self, done: ReadDone, now_s: float, *, is_urgent: bool = False) -> None:
+    def add(self, done: ReadDone, now_s: float, *, is_urgent: bool = False, needs_state: bool = True) -> None:
         """Queue one read; ``done`` is called at once if too many are waiting."""
         excess = len(self._arrived) + len(self._asked) + len(self.ready) - self.LIMIT_COUNT
         if excess >= 0 and not (is_urgent and excess < self.RESERVE_COUNT):
@@ -80,6 +82,8 @@ class Reads:
             return
         if is_urgent:
             self._urgent.add(done)
+        if not needs_state:
+            self._stateless.add(done)
         self._arrived.append((now_s + self._timeout_s, done))
 
     def next_context(self, now_s: float) -> bytes | None:
@@ -118,8 +122,21 @@ class Reads:
         """
         count = self._rounds.get(context, 0)
         if count:
-            self._confirmed.append((index, self._take_asked(count)))
+            batch = self._take_asked(count)
+            self._confirmed.append((index, self._answer_stateless(batch) if self._stateless else batch))
         return bool(self._arrived)
+
+    def _answer_stateless(self, batch: _Batch) -> _Batch:
+        """Answer the reads that waited only for their round.  Return the others."""
+        others: _Batch = []
+        for deadline_s, done in batch:
+            if done in self._stateless:
+                self._stateless.remove(done)
+                self._urgent.discard(done)
+                tell(done, None, self._on_error)
+            else:
+                others.append((deadline_s, done))
+        return others
 
     def applied(self, index: int) -> None:
         """Answer the reads whose index is applied; ``release`` spreads many of them over several turns."""
@@ -169,6 +186,7 @@ class Reads:
         self._confirmed = [(index, batch) for index, batch in confirmed if batch]
         self.failed += len(late)
         self._urgent.difference_update(late)
+        self._stateless.difference_update(late)
         for done in late:
             tell(done, error(), self._on_error)
 
@@ -180,6 +198,7 @@ class Reads:
         self._rounds.clear()
         self.ready.clear()
         self._urgent.clear()
+        self._stateless.clear()
         for batch in batches:
             for _, done in batch:
                 tell(done, StoppedError(), self._on_error)

@@ -1,0 +1,103 @@
+"""Decides when clients' requests start.  They wait here, before the log, where their order is still free.
+
+Each kind of work has a window of its own, so that none waits for a resource that it doesn't need.  Lease
+renewals, health checks and the member's own commands pass no window.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from kvnode.api.load.client_memory import ClientMemory
+from kvnode.api.load.cost import WRITTEN_BYTES_PER_US
+from kvnode.api.load.flow import Flow
+from kvnode.api.load.sizing import LEAST_US, MOST_US, Sizing
+from kvnode.api.load.window import Ticket, Window
+from kvnode.apply.commands import CommandKind
+from kvnode.auth.caller import Caller
+
+if TYPE_CHECKING:
+    from kvnode.api.member_port import MemberPort
+
+__all__ = ["COPY_US", "MOST_WAITING", "Admission"]
+
+#: Not ``Final``, so that tests can stop the periods.
+PERIOD_S = 0.25
+MOST_WAITING: Final = 10_000
+RESERVE_US: Final = 2000
+#: A put with ``ignore_value`` has a few bytes, but makes every member store a value again, which may be large
+#: by then.  Thousands would fit into one log entry, and no member would have the memory to apply it.
+COPY_US: Final = 5000
+MOST_COPIES: Final = 8
+#: The memory of a delayed write, besides its request.
+DELAYED_BYTES: Final = 1000
+
+
+class Admission:
+    """The windows of one member."""
+
+    def __init__(self, member: MemberPort) -> None:
+        self._member = member
+        self._loop = asyncio.get_running_loop()
+        soon, size_bytes = self._loop.call_soon, member.memory.writes_bytes
+        self.writes = Window(soon, LEAST_US, MOST_WAITING, size_bytes, RESERVE_US)
+        self.reads = Window(soon, LEAST_US, 2 * MOST_WAITING, 0, RESERVE_US)
+        self.copies = Window(soon, MOST_COPIES * COPY_US, MOST_WAITING, size_bytes)
+        #: For the metrics.  Services add their own.
+        self.windows = {"writes": self.writes, "reads": self.reads, "copies": self.copies}
+        self.memory = ClientMemory(member.memory.requests)
+        #: The connections that were used in this period, by address.
+        self.flows: dict[str, Flow] = {}
+        #: Returns the seconds by which a write must be delayed, or raises ``KvError``.
+        self.pace: Callable[[CommandKind, bytes, Caller | None], float] | None = None
+        #: The writes that have succeeded in this period, their cost, and the revision at its beginning.
+        self.own_writes = 0
+        self.own_cost_us = 0
+        self._revision = 0
+        self._sizing = Sizing(member.stats)
+        self._has_timer = False
+
+    def enter(self, window: Window, ticket: Ticket) -> None:
+        ticket.flow.cost_us += ticket.cost_us
+        if not self._has_timer:
+            self._begin_period()
+        window.enter(ticket)
+
+    def enter_later(self, window: Window, ticket: Ticket, delay_s: float) -> None:
+        """Raises ``MemoryBudgetError``."""
+        self.memory.take(ticket.flow.client, ticket.size_bytes + DELAYED_BYTES)
+        self._loop.call_later(delay_s, self._enter_delayed, window, ticket)
+
+    def _enter_delayed(self, window: Window, ticket: Ticket) -> None:
+        self.memory.add(ticket.flow.client, -ticket.size_bytes - DELAYED_BYTES)
+        if not ticket.is_abandoned():
+            self.enter(window, ticket)
+
+    def _begin_period(self) -> None:
+        self._has_timer = True
+        self._loop.call_later(PERIOD_S, self.end_period)
+        self.own_writes = self.own_cost_us = 0
+        self._revision = self._member.applier.store.current_revision
+
+    def end_period(self) -> None:
+        """Size the windows anew, and fail the requests that have waited too long."""
+        member, windows = self._member, [self.writes, self.reads, self.copies]
+        sizing = self._sizing
+        peak_us = max(math.ceil(self.writes.peak_us * sizing.slowness), self.reads.peak_us)
+        foreign_writes = member.applier.store.current_revision - self._revision - self.own_writes
+        sizing.calibrate(self.own_cost_us, self.own_writes / (self.own_writes + max(foreign_writes, 1)))
+        limit_us = sizing.limit_us(self.flows.values(), peak_us, foreign_writes)
+        if member.applier.following.is_on:
+            limit_us = MOST_US  # the requests go to a source, which may be far away
+        self.flows.clear()
+        memory_us = member.memory.writes_bytes // 4 // WRITTEN_BYTES_PER_US
+        self.writes.begin_period(min(math.ceil(limit_us / sizing.slowness), memory_us))
+        self.reads.begin_period(limit_us)
+        self._has_timer = False
+        if peak_us or any(window.waiting.count for window in windows):
+            self._begin_period()
+        for window in windows:
+            window.expire(self._loop.time() - member.config.request_timeout_s)

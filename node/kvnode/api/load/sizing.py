@@ -1,0 +1,82 @@
+"""Chooses the size of the windows for writes and reads.  ``make bench-neighbours`` shows the effect."""
+
+from collections.abc import Iterable, Sequence
+from statistics import median_high
+from typing import Final
+
+from kvnode.api.load.cost import REQUEST_US
+from kvnode.api.load.flow import Flow
+from kvnode.server.stats import MemberStats
+
+__all__ = ["LEAST_US", "MOST_US", "Sizing"]
+
+#: With a smaller window, the fixed cost of each batch would take more than a tenth of the time.
+LEAST_US: Final = 4000
+MOST_US: Final = 200_000
+#: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
+DELAY_TIMES: Final = 4
+#: A client without neighbours gets a window of this many times the size.
+ALONE_TIMES: Final = 8
+#: A connection counts as a neighbour if another one has this many times its load.
+UNEVEN_TIMES: Final = 8
+#: The estimates of cost are corrected by at most this factor.
+MOST_SLOWNESS: Final = 8.0
+
+
+class Sizing:
+    """Sizes each period's windows by what happened in the last."""
+
+    def __init__(self, stats: MemberStats) -> None:
+        self._stats = stats
+        self._syncs = list(stats.wal_fsync_s.counts)
+        self._sync_s = 0.0
+        self._applied_s = stats.apply_s.total
+        #: How many times as long writes take as estimated, for example on a slow machine or uncompiled.
+        self.slowness = 1.0
+
+    def calibrate(self, cost_us: int, own_part: float) -> None:
+        """Compare the estimated cost of a period's writes with this member's part of the time in apply."""
+        before_s, self._applied_s = self._applied_s, self._stats.apply_s.total
+        if cost_us >= LEAST_US:
+            measured = (self._applied_s - before_s) * own_part * 1e6 / cost_us
+            self.slowness = (self.slowness + min(max(measured, 1.0), MOST_SLOWNESS)) / 2
+
+    def limit_us(self, flows: Iterable[Flow], peak_us: int, foreign_writes: int) -> int:
+        """``foreign_writes`` came through other members, and ``peak_us`` was under way here."""
+        limit_us = LEAST_US + int(DELAY_TIMES * self._delay_s() * 1e6)
+        if peak_us >= limit_us and _is_alone([flow for flow in flows if flow.cost_us], foreign_writes):
+            limit_us *= ALONE_TIMES
+        return min(limit_us, MOST_US)
+
+    def _delay_s(self) -> float:
+        """Return the time of a fast sync and a fast round trip.
+
+        Slower ones include waits for a busy event loop, so with those a large window would stay large.
+        """
+        syncs = self._stats.wal_fsync_s
+        before, self._syncs = self._syncs, list(syncs.counts)
+        if before != self._syncs:
+            self._sync_s = _fast_s(
+                syncs.bounds, [now - then for now, then in zip(self._syncs, before, strict=True)]
+            )
+        trips = [peer.round_trip_s for peer in self._stats.peers.values() if peer.is_connected]
+        return self._sync_s + median_high([_fast_s(each.bounds, each.counts) for each in trips] or [0.0])
+
+
+def _fast_s(bounds: Sequence[float], counts: Sequence[int]) -> float:
+    """Return the lower bound of the bucket that completes the fastest tenth."""
+    left = sum(counts) / 10
+    for bound, count in zip((0.0, *bounds), counts, strict=True):
+        left -= count
+        if left <= 0:
+            return bound
+    return 0.0
+
+
+def _is_alone(flows: Sequence[Flow], foreign_writes: int) -> bool:
+    costs = [flow.cost_us for flow in flows]
+    return (
+        len({flow.client for flow in flows}) == 1
+        and min(costs) * UNEVEN_TIMES >= max(costs)
+        and not 0 < foreign_writes * REQUEST_US * UNEVEN_TIMES < sum(costs)
+    )

@@ -1,0 +1,213 @@
+"""Limits the cost of the requests that are under way.  Further ones wait in a fair queue.
+
+Work that was started is done in order, so the window's size is how long a newcomer waits behind others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.api.load.fair_queue import FairQueue
+from kvnode.api.load.flow import Flow
+from kvnode.server.errors import RequestTimeoutError, TooManyRequestsError
+from kvnode.server.unexpected import refusal_for
+from kvnode.status import KvError
+
+__all__ = ["Slot", "Ticket", "Window"]
+
+#: One client may use this part of the reserve.
+RESERVE_PARTS: Final = 4
+#: A request waits until each other client has had its cost.  Without a limit, a huge one would time out.
+MOST_QUEUED_US: Final = 100_000
+
+
+class _Period:
+    """The cost of the unfinished requests that were started in one period."""
+
+    def __init__(self, window: Window) -> None:
+        self.window = window
+        self.used_us = 0
+        self.reserved_us = 0
+        self.reserved_by: dict[bytes, int] = {}
+
+    def reserve(self, client: bytes, change_us: int) -> None:
+        self.reserved_us += change_us
+        cost_us = self.reserved_by.pop(client, 0) + change_us
+        if cost_us:
+            self.reserved_by[client] = cost_us
+
+
+class Ticket:
+    """A request.  A window calls ``start`` or ``refuse``; after ``start``, the request must ``leave``."""
+
+    def __init__(self, flow: Flow, cost_us: int, size_bytes: int, arrived_s: float) -> None:
+        self.flow = flow
+        self.cost_us = cost_us
+        self.size_bytes = size_bytes
+        self.arrived_s = arrived_s
+        #: Where its cost counts while it is under way.
+        self.period: _Period | None = None
+        self.is_reserved = False
+
+    def start(self) -> None:
+        raise NotImplementedError  # abstract: implemented by each kind of request
+
+    def refuse(self, error: KvError) -> None:
+        raise NotImplementedError  # abstract: implemented by each kind of request
+
+    def is_abandoned(self) -> bool:
+        """Whether nobody wants it any more, so that it need not be started."""
+        return False
+
+    def leave(self) -> None:
+        """Make room for others.  Idempotent."""
+        period, self.period = self.period, None
+        if period is None:
+            return
+        if self.is_reserved:
+            period.reserve(self.flow.client, -self.cost_us)
+        else:
+            period.used_us -= self.cost_us
+            period.window.wake()
+
+
+class Slot(Ticket):
+    """A ticket that calls ``done`` with None to start, or with an error."""
+
+    def __init__(
+        self,
+        flow: Flow,
+        done: Callable[[KvError | None], None],
+        cost_us: int = 1,
+        size_bytes: int = 0,
+        arrived_s: float = 0.0,
+    ) -> None:
+        super().__init__(flow, cost_us, size_bytes, arrived_s)
+        self._done = done
+        self.is_cancelled = False
+
+    def start(self) -> None:
+        self._done(None)
+
+    def refuse(self, error: KvError) -> None:
+        self._done(error)
+
+    def is_abandoned(self) -> bool:
+        return self.is_cancelled
+
+
+class Window:
+    """The requests of one kind.
+
+    Args:
+        call_soon: Makes a call in the next turn of the event loop.
+        limit_us: Requests start while less than this is under way, so one of any cost can start.
+        most_waiting: Above this number of waiting requests, the heaviest client's newest is refused.
+        most_bytes: The same for their size, if it is not 0.
+        reserve_us: Further room for cheap requests from connections that have nothing waiting.  Root has a
+            part of its own.
+    """
+
+    def __init__(
+        self,
+        call_soon: Callable[[Callable[[], None]], object],
+        limit_us: int,
+        most_waiting: int,
+        most_bytes: int = 0,
+        reserve_us: int = 0,
+    ) -> None:
+        self._call_soon = call_soon
+        self.limit_us = limit_us
+        self._reserve_us = reserve_us
+        self._has_sizes = most_bytes > 0
+        #: Each request weighs at least this much, so one sum enforces both limits.
+        self._least_weight = max(most_bytes // most_waiting, 1)
+        self._most_weight = self._least_weight * most_waiting
+        self.waiting: FairQueue[Ticket] = FairQueue()
+        self._is_woken = False
+        #: The highest cost that was under way in this period.
+        self.peak_us = 0
+        #: How many requests ever had to wait, and how many of them were refused or timed out.
+        self.delayed = 0
+        self.refused = 0
+        self._period = _Period(self)
+        self._last_period = _Period(self)
+
+    @property
+    def used_us(self) -> int:
+        return self._period.used_us + self._last_period.used_us
+
+    def enter(self, ticket: Ticket) -> None:
+        waiting = self.waiting
+        if not waiting.count and self.used_us < self.limit_us:
+            self._start(ticket)
+        elif not waiting.has(ticket.flow) and self._fits_reserve(ticket):
+            ticket.is_reserved = True
+            self._start(ticket)
+        else:
+            self.delayed += 1
+            weight = max(ticket.size_bytes, self._least_weight) if self._has_sizes else 1
+            waiting.push(ticket.flow, ticket, min(ticket.cost_us, MOST_QUEUED_US), weight)
+            while waiting.weight > self._most_weight and waiting.count > 1:
+                for dropped in waiting.drop_heaviest():
+                    self.refused += 1
+                    dropped.refuse(TooManyRequestsError())
+
+    def begin_period(self, limit_us: int) -> None:
+        """Set the limit, and stop counting the requests that began before the last period.
+
+        Those are lost on their way to the leader, or wait for something else, such as room in the quota.
+        They would block all others until they time out.
+        """
+        self.limit_us, self.peak_us = limit_us, 0
+        self._last_period, self._period = self._period, _Period(self)
+        self.wake()
+
+    def expire(self, arrived_s: float) -> None:
+        """Fail the waiting requests that arrived before this time, or that nobody wants any more."""
+        for ticket in self.waiting.drop_oldest(
+            lambda each: each.arrived_s < arrived_s or each.is_abandoned()
+        ):
+            self.refused += 1
+            ticket.refuse(RequestTimeoutError())
+
+    def wake(self) -> None:
+        if self.waiting.count and not self._is_woken and self.used_us < self.limit_us:
+            self._is_woken = True
+            self._call_soon(self._release)
+
+    def _release(self) -> None:
+        """Start half a window in each turn.  The disk then writes one half while the other is applied."""
+        left_us = (self.limit_us + 1) // 2
+        try:
+            while self.waiting.count and left_us > 0 and self.used_us < self.limit_us:
+                ticket = self.waiting.pop()
+                if ticket.is_abandoned():
+                    self.refused += 1
+                    ticket.refuse(RequestTimeoutError())
+                else:
+                    left_us -= ticket.cost_us
+                    self._start(ticket)
+        finally:
+            self._is_woken = False
+            self.wake()
+
+    def _fits_reserve(self, ticket: Ticket) -> bool:
+        period, flow = self._period, ticket.flow
+        if period.reserved_by.get(flow.client, 0) + ticket.cost_us > self._reserve_us // RESERVE_PARTS:
+            return False
+        return flow.is_root or period.reserved_us + ticket.cost_us <= self._reserve_us
+
+    def _start(self, ticket: Ticket) -> None:
+        period = ticket.period = self._period
+        if ticket.is_reserved:
+            period.reserve(ticket.flow.client, ticket.cost_us)
+        else:
+            period.used_us += ticket.cost_us
+            self.peak_us = max(self.peak_us, self.used_us)
+        try:
+            ticket.start()
+        except Exception as error:  # the other requests must go on
+            ticket.leave()
+            ticket.refuse(refusal_for(error, "an admitted request"))

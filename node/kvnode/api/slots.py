@@ -1,0 +1,25 @@
+"""Lets coroutines wait in a window."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from kvnode.api.load.flow import Flow
+from kvnode.api.load.window import Slot, Window
+from kvnode.server.core.outcomes import resolver
+
+__all__ = ["slot_in"]
+
+
+@asynccontextmanager
+async def slot_in(window: Window, flow: Flow) -> AsyncIterator[None]:
+    """Hold one unit of a window during the block; raises ``TooManyRequestsError``."""
+    started: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    slot = Slot(flow, resolver(started))
+    window.enter(slot)
+    try:
+        await started
+        yield
+    finally:
+        slot.is_cancelled = True
+        slot.leave()

@@ -1,0 +1,68 @@
+"""Tells whether a renewal has to wait for the entries that are committed but not applied yet."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from kvnode.apply.commands import CommandKind, decode_as_user, decode_commands, decode_lease_ids, parse
+from kvnode.apply.errors import MalformedCommandError
+from kvnode.pb.rpc_pb2 import LeaseRevokeRequest
+from kvnode.raft.errors import CompactedError, UnavailableError
+from kvnode.raft.types import Entry, EntryKind
+from kvnode.server.core.replica import Replica
+
+__all__ = ["may_affect_leases", "unapplied_entries"]
+
+#: With more than this, a renewal waits.  Looking through as many commands takes about 2 ms.
+MOST_COMMANDS: Final = 2000
+MOST_BYTES: Final = 16 * 2**20
+
+#: These end no lease, shorten none, and don't stop renewals.  A kind that isn't listed makes renewals wait.
+_HARMLESS: Final = frozenset(
+    {
+        CommandKind.PUT,
+        CommandKind.DELETE_RANGE,
+        CommandKind.TXN,
+        CommandKind.COMPACT,
+        CommandKind.LEASE_GRANT,
+        CommandKind.STAMP,
+        CommandKind.AUTHENTICATE,
+    }
+)
+
+
+def unapplied_entries(replica: Replica) -> Sequence[Entry] | None:
+    """Return them, or None if there are too many, or this member has not stored them all."""
+    first, stop = replica.applied_index + 1, replica.node.commit_index + 1
+    if first >= stop:
+        return ()
+    try:
+        entries = replica.log.entries(first, min(stop, first + MOST_COMMANDS), MOST_BYTES)
+    except (CompactedError, UnavailableError):
+        return None
+    return entries if len(entries) == stop - first else None
+
+
+def may_affect_leases(entries: Iterable[Entry], lease_ids: set[int]) -> bool:
+    """Return False only if the entries certainly leave these living leases as they are."""
+    commands = 0
+    try:
+        for entry in entries:
+            if entry.kind is not EntryKind.NORMAL:
+                return True
+            for kind, _, payload in decode_commands(entry.data):
+                commands += 1
+                if commands > MOST_COMMANDS or _may_affect(kind, payload, lease_ids):
+                    return True
+    except MalformedCommandError:
+        return True
+    return False
+
+
+def _may_affect(kind: int, payload: bytes, lease_ids: set[int]) -> bool:
+    if kind == CommandKind.AS_USER:
+        _, kind, payload = decode_as_user(payload)
+    if kind in _HARMLESS:
+        return False
+    if kind == CommandKind.LEASE_REVOKE:
+        return parse(LeaseRevokeRequest, payload).ID in lease_ids
+    return kind != CommandKind.LEASE_REVOKE_MANY or not lease_ids.isdisjoint(decode_lease_ids(payload))

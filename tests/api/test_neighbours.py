@@ -1,0 +1,197 @@
+"""A quiet client beside a noisy one. These tests count work, and time nothing."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from google.protobuf.message import Message
+from kvnode.api import admission
+from kvnode.api.load.flow import Flow
+from kvnode.api.server import Services
+from kvnode.api.services import passwords
+from kvnode.api.services.watch_room import STREAM_BYTES, WATCH_BYTES
+from kvnode.api.slots import slot_in
+from kvnode.api.wrapped_call import AwaitedCall
+from kvnode.apply.commands import CommandKind, encode_lease_ids
+from kvnode.auth.caller import MEMBER
+from kvnode.config.node import NodeConfig
+from kvnode.pb import rpc_pb2 as pb
+from kvnode.raft.messages import Propose
+from kvnode.server import peer_side
+from kvnode.server.errors import TooManyRequestsError
+from kvnode.server.member import Member
+from kvtest.members.local_member import local_config
+from kvtest.members.secured_member import secured
+from kvtest.members.served_member import ServedMember, until
+from kvtest.members.silence import Silence
+
+NOISY, QUIET = "10.0.0.1:1", "10.0.0.2:1"
+PUT = pb.PutRequest(key=b"k", value=b"v")
+BULK = pb.TxnRequest(success=[{"request_put": {"key": b"bulk/%d" % n, "value": b"v"}} for n in range(100)])
+
+
+@pytest.fixture(autouse=True)
+def no_periods(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "PERIOD_S", 3600)
+
+
+@pytest.fixture
+async def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
+    monkeypatch.setattr(NodeConfig, "request_timeout_s", 600.0)
+    started = await Member.start(local_config(data_dir=tmp_path, disk_reserve_bytes=0), Silence())
+    await started.ready()
+    yield started
+    await started.stop()
+
+
+def send(services: Services, peer: str, method: str, request: Message) -> asyncio.Future[bytes]:
+    call = AwaitedCall(SimpleNamespace(peer=peer, metadata={}, common_name=None, is_cancelled=False))
+    [found] = (each for each in services.methods if each.path == f"/etcdserverpb.{method}")
+    found.handler(request.SerializeToString(), call)
+    return call.answer
+
+
+def revision_of(answer: bytes) -> int:
+    return pb.CompactionResponse.FromString(answer).header.revision
+
+
+@pytest.mark.parametrize("quiet", [QUIET, "10.0.0.1:2"], ids=["another host", "another connection"])
+async def test_a_write_overtakes_a_bulk_load_which_keeps_its_order(member: Any, quiet: str) -> None:
+    services = Services(member)
+    noisy = [send(services, NOISY, "KV/Txn", BULK) for _ in range(60)]
+    noisy.append(send(services, NOISY, "KV/Put", PUT))
+    assert revision_of(await send(services, quiet, "KV/Txn", BULK)) < 12
+    revisions = list(map(revision_of, await asyncio.gather(*noisy)))
+    assert revisions == sorted(revisions)
+    assert services.gate.admission.writes.used_us == 0
+
+
+async def test_a_read_overtakes_a_flood(member: Any) -> None:
+    services, order = Services(member), []
+    for peer in [NOISY] * 1000 + [QUIET]:
+        answer = send(services, peer, "KV/Range", pb.RangeRequest(key=b"k"))
+        answer.add_done_callback(lambda _, peer=peer: order.append(peer))
+    await until(lambda: len(order) == 1001)
+    assert order.index(QUIET) < 300
+
+
+async def test_few_copies_are_proposed_and_none_after_its_timeout(
+    member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    services = Services(member)
+    await send(services, NOISY, "KV/Put", PUT)
+    copies = [send(services, NOISY, "KV/Put", pb.PutRequest(key=b"k", ignore_value=True)) for _ in range(20)]
+    monkeypatch.setattr(NodeConfig, "request_timeout_s", -1.0)
+    services.gate.admission.end_period()
+    outcomes = await asyncio.gather(*copies, return_exceptions=True)
+    assert [error.message for error in outcomes[8:]] == ["etcdserver: request timed out"] * 12
+    assert member.applier.store.current_revision == 2 + 8
+
+
+async def test_a_delayed_write_lets_later_ones_pass(served: ServedMember) -> None:
+    delays_s = iter([0.01, 0.0])
+    served.services.gate.admission.pace = lambda *_: next(delays_s)
+    answers = await asyncio.gather(*(send(served.services, NOISY, "KV/Put", PUT) for _ in range(2)))
+    assert list(map(revision_of, answers)) == [3, 2]
+    assert served.member.memory.requests.held_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "lease_id", "ttl_s", "waits"),
+    [
+        (CommandKind.TXN, BULK.SerializeToString(), 1, 600, False),
+        (CommandKind.LEASE_REVOKE_MANY, encode_lease_ids([2]), 1, 600, False),
+        (CommandKind.LEASE_REVOKE_MANY, encode_lease_ids([2, 1]), 1, 0, True),
+        (CommandKind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=1).SerializeToString(), 1, 0, True),
+        (CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=2, TTL=500).SerializeToString(), 2, 500, True),
+    ],
+    ids=["writes", "another expiry", "its expiry", "its revocation", "its grant"],
+)
+async def test_a_renewal_waits_only_for_committed_entries_about_its_lease(
+    member: Any, kind: CommandKind, payload: bytes, lease_id: int, ttl_s: int, waits: bool
+) -> None:
+    consensus, node, results = member.consensus, member.consensus.node, []
+    await consensus.propose_and_wait(
+        CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=600).SerializeToString()
+    )
+    await until(
+        lambda: (
+            not (len(consensus.proposals) or consensus.applying.is_busy)
+            and node.applied_index == node.last_index
+        )
+    )
+    node.hold_committed(on=True)
+    consensus.propose(kind, payload, lambda _: None, MEMBER if kind is CommandKind.LEASE_REVOKE else None)
+    await until(lambda: not consensus.proposals.has_queued and node.commit_index == node.last_index)
+    member.leases.renew(lease_id, results.append)
+    for _ in range(10):
+        await consensus.confirm_linearizable(needs_state=False)
+    assert results == ([] if waits else [ttl_s])
+    node.hold_committed(on=False)
+    consensus.wake()
+    await until(lambda: bool(results))
+    assert results == [ttl_s]
+
+
+@pytest.mark.sources
+async def test_forwarded_writes_wait_for_a_long_batch_and_keep_their_order() -> None:
+    stepped, applying = [], SimpleNamespace(is_busy=True)
+    side = peer_side.PeerSide(SimpleNamespace(cluster_id=1, member_id=1), None, None)
+    side.consensus = SimpleNamespace(applying=applying, step=stepped.append)
+    side.state = SimpleNamespace(applier=SimpleNamespace(applied_index=5))
+    first, second = (Propose(2, 1, 1, (data,)) for data in (b"a", b"b"))
+    side.step(first)
+    side.step("another message")
+    applying.is_busy = False
+    side.step(second)
+    await until(lambda: len(stepped) == 3)
+    assert stepped == ["another message", first, second]
+
+
+async def test_a_flood_of_logins_locks_nobody_else_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(passwords, "_LIMIT_COUNT", 20)
+    async with secured() as member:
+        services = member.served.services
+        window = services.gate.admission.windows["logins"]
+        window.limit_us = 1
+
+        def log_in(name: str) -> asyncio.Future[bytes]:
+            return send(
+                services, NOISY, "Auth/Authenticate", pb.AuthenticateRequest(name=name, password=f"{name}-pw")
+            )
+
+        async with slot_in(window, Flow(b"the test", "")):
+            flood = [log_in("writer") for _ in range(30)]
+            await until(lambda: window.refused == 10)
+            others = [log_in("root"), log_in("reader")]
+            await until(lambda: window.refused == 12)
+        await asyncio.gather(*others)
+        assert sum(not each.done() for each in flood) > 10
+        outcomes = await asyncio.gather(*flood, return_exceptions=True)
+    assert [each.message for each in outcomes if not isinstance(each, bytes)] == [
+        TooManyRequestsError().message
+    ] * 12
+
+
+async def test_who_leaks_watches_loses_the_newest_to_other_users() -> None:
+    async with secured() as member:
+        account, served = member.member.memory.watches, member.served
+        leaking = served.watch(await member.as_user("both"))
+        for _ in range(40):
+            await leaking.create(b"r/1")
+        account.limit_bytes, account.reserve_bytes = account.held_bytes, 0
+        assert "not enough memory" in (await leaking.create(b"r/1")).cancel_reason
+        assert "not enough memory" in (await served.watch().ended())[1], "a stranger displaces nobody"
+        quiet = served.watch(await member.as_user("reader"))
+        assert not (await quiet.create(b"r/1")).canceled
+        for number in range(STREAM_BYTES // WATCH_BYTES + 1):
+            ended = await leaking.next()
+            assert (ended.watch_id, ended.canceled) == (39 - number, True)
+        assert await leaking.is_silent()
+        assert account.held_bytes <= account.limit_bytes
+        leaking.cancel()
+        quiet.cancel()
+        await until(lambda: account.held_bytes == 0)
