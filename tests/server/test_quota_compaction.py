@@ -104,3 +104,13 @@ async def test_the_quota_follows_its_file_without_a_restart(tmp_path: Path) -> N
         wait_until(lambda: not member.status().errors, what="the end of the alarm")
         assert member.status().dbSizeQuota == 64 * MIB
         await overwrite(cluster, 100_000, 2 * MIB, 1)
+
+
+async def test_a_full_store_takes_writes_again_once_its_keys_are_deleted(tmp_path: Path) -> None:
+    with members(tmp_path, 1, 2 * MIB) as cluster:
+        with pytest.raises(errors.NoSpaceError):
+            await overwrite(cluster, 100_000, 4 * MIB, 1)
+        async with Client(cluster.endpoints, timeout_s=60) as client:
+            await client.delete("k0")
+            wait_until(lambda: not cluster[0].status().errors, what="the end of the alarm")
+            await client.put("k0", os.urandom(MIB))

@@ -12,15 +12,21 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER, Caller
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.errors import CompactedError
+from kvnode.mvcc.records import key_of_record
+from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of, parse_key
+from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import CompactionRequest
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
 from kvnode.server.polling import wait_until
 from kvnode.server.stats import MemberStats
-from kvnode.server.upkeep.disk import REWRITE_BYTES, Disk
+from kvnode.server.upkeep.disk import QUOTA_FREE_PART, REWRITE_BYTES, Disk
+from kvnode.storage.keyspace import is_seal_key, revision_key
 
 __all__ = ["QuotaCompaction"]
 
@@ -55,6 +61,8 @@ class QuotaCompaction:
         self._waiting: dict[object, tuple[_Write, asyncio.TimerHandle]] = {}
         #: The revision to which the state was compacted when it was last rewritten.
         self._rewritten_revision = 0
+        #: The revision and the quota at which deletions were last found not to make room.
+        self._searched = (0, 0)
 
     @property
     def _quota_bytes(self) -> int:
@@ -116,24 +124,50 @@ class QuotaCompaction:
             return True
         if not self._waiting and state.used_bytes < self._quota_bytes * NEAR_PART:
             return True
-        has_compacted = await self._compact()
+        has_compacted = await self._compact(self._middle_revision())
         if has_compacted:
             await self._wait_for_others()
             await state.free_space()
         is_last_way = is_urgent and not has_compacted
-        return await self._rewrite(0 if is_last_way else self._quota_bytes * GARBAGE_PART) or has_compacted
+        if await self._rewrite(0 if is_last_way else self._quota_bytes * GARBAGE_PART) or has_compacted:
+            return True
+        return is_urgent and await self._compact(await self._revision_after_deletions())
 
     async def _wait_for_others(self) -> None:
         state, stats = self._state, self._stats
         await wait_until(lambda: not (state.applier.store.is_compacting or stats.is_defragmenting), math.inf)
 
-    async def _compact(self) -> bool:
-        store, used_bytes = self._state.applier.store, self._state.used_bytes
+    def _middle_revision(self) -> int:
+        store = self._state.applier.store
         oldest, current = max(store.compact_revision, 1), store.current_revision
-        target = min((oldest + current + 1) // 2, current - self._config.quota_compaction_min_revisions)
+        return min((oldest + current + 1) // 2, current - self._config.quota_compaction_min_revisions)
+
+    async def _revision_after_deletions(self) -> int:
+        """Return how far to compact so that deleted keys make room for writes, or 0 if they can't.
+
+        A full store makes no revisions, so its deletions would stay among the protected ones forever.
+        """
+        store, quota_bytes = self._state.applier.store, self._quota_bytes
+        searched = store.current_revision, quota_bytes
+        is_full = self._waiting or self._state.used_bytes >= quota_bytes * QUOTA_FREE_PART
+        if searched == self._searched or not is_full or not self._may_compact:
+            return 0
+        steps = _freed_by_deletions(store, store.retained_bytes - quota_bytes * NEAR_PART)
+        revision, freed_bytes = await this_scheduler().run(steps, Priority.UPKEEP)
+        if revision and store.retained_bytes - freed_bytes < quota_bytes * QUOTA_FREE_PART:
+            return revision
+        self._searched = searched
+        return 0
+
+    @property
+    def _may_compact(self) -> bool:
         own = self._state.applier.membership.get(self._consensus.node.member_id)
         is_voter = own is not None and not own.is_learner  # a new member doesn't know its role yet
-        if target <= oldest or not is_voter or self._state.applier.following.is_on:
+        return is_voter and not self._state.applier.following.is_on
+
+    async def _compact(self, target: int) -> bool:
+        store, used_bytes = self._state.applier.store, self._state.used_bytes
+        if target <= max(store.compact_revision, 1) or not self._may_compact:
             return False
         request = CompactionRequest(revision=target)
         try:
@@ -147,7 +181,7 @@ class QuotaCompaction:
             used_bytes,
             self._quota_bytes,
             target,
-            current - target,
+            store.current_revision - target,
         )
         return True
 
@@ -164,3 +198,21 @@ class QuotaCompaction:
         self._rewritten_revision = store.compacted_revision
         await state.defragment()
         return True
+
+
+def _freed_by_deletions(store: Store, wanted_bytes: float) -> Steps[tuple[int, int]]:
+    """Add up the versions of deleted keys until they are enough.  Return the last revision, and the sum."""
+    start, stop = (revision_key(each + 1, 0) for each in (store.compact_revision, store.current_revision))
+    revision = freed_bytes = 0
+    for seen, (db_key, outline, _) in enumerate(store.engine.outlines(start, stop), 1):
+        if not is_seal_key(db_key):
+            key, packed = key_of_record(outline), parse_key(db_key)
+            if revision and freed_bytes >= wanted_bytes:
+                break
+            is_deleted = is_tombstone(packed) or not store.index.latest(key)
+            if is_deleted and (previous := store.index.previous(key, packed)):
+                revision = packed >> MAIN_SHIFT
+                freed_bytes += len(key_of(previous)) + store.engine.outline(key_of(previous))[1]
+        if seen % RECORDS_PER_STEP == 0:
+            yield None
+    return revision, freed_bytes
