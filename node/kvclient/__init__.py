@@ -38,6 +38,7 @@ if TYPE_CHECKING:
         NotElectedError,
         NotLeaderError,
         PermissionDeniedError,
+        QuotaExceededError,
         SnapshotDamagedError,
         SnapshotFileError,
         UnhealthyClusterError,
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from kvclient.lock import Mutex
     from kvclient.mirror import Mirror
     from kvclient.pinned import ConnectionLostError
+    from kvclient.quotas import NoQuotasError
     from kvclient.records import Change, Record
     from kvclient.session import Session
     from kvclient.sync import Client, Lease, Lock, Watch
@@ -81,10 +83,12 @@ __all__ = [
     "Mutex",
     "NoHistoryError",
     "NoLeaderError",
+    "NoQuotasError",
     "NoSpaceError",
     "NotElectedError",
     "NotLeaderError",
     "PermissionDeniedError",
+    "QuotaExceededError",
     "Record",
     "Session",
     "SnapshotDamagedError",
@@ -113,6 +117,7 @@ _MODULES = {
     "Mirror": "mirror",
     "Mutex": "lock",
     "NoHistoryError": "history",
+    "NoQuotasError": "quotas",
     "Record": "records",
     "Session": "session",
     "TlsConfig": "tls",

@@ -7,7 +7,7 @@ plain `KvClientError` with the text is raised.
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from kvnode.status import StatusCode
+from kvnode.status import ReasonCode, StatusCode
 
 if TYPE_CHECKING:
     from kvnode.pb import rpc_pb2
@@ -31,6 +31,7 @@ __all__ = [
     "NotElectedError",
     "NotLeaderError",
     "PermissionDeniedError",
+    "QuotaExceededError",
     "SnapshotDamagedError",
     "SnapshotFileError",
     "UnhealthyClusterError",
@@ -163,6 +164,15 @@ class NoSpaceError(KvClientError):
     """The database quota is used up; only reads, deletes and compaction are served."""
 
 
+class QuotaExceededError(KvClientError):
+    """The write would exceed the quota of a prefix, and has changed nothing."""
+
+    @property
+    def retry_s(self) -> float | None:
+        """When to try again if the limit is a rate, else None."""
+        return (ReasonCode.QUOTA_EXCEEDED.find(self.text) or {}).get("retry_s")
+
+
 class NotLeaderError(KvClientError):
     """Only the leader can do this, and the request went to another member."""
 
@@ -236,6 +246,8 @@ def error_from_status(
     code: StatusCode, text: str, *, endpoint: str | None, is_maybe_applied: bool = False
 ) -> KvClientError:
     """Return the typed error for a gRPC status."""
+    if code is StatusCode.RESOURCE_EXHAUSTED and ReasonCode.QUOTA_EXCEEDED.find(text) is not None:
+        return QuotaExceededError(text, code=code, endpoint=endpoint)
     return _TYPES.get(text, KvClientError)(
         text, code=code, endpoint=endpoint, is_maybe_applied=is_maybe_applied
     )

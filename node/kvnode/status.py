@@ -42,6 +42,7 @@ class ReasonCode(StrEnum):
 
     COPIED_DATA = "CopiedData"
     LEVEL_DELAY = "LevelDelay"
+    QUOTA_EXCEEDED = "QuotaExceeded"
     SWITCHED = "Switched"
 
     def tag(self, **numbers: float) -> str:

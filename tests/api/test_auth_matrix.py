@@ -21,6 +21,7 @@ from kvnode.pb import election_pb2 as election
 from kvnode.pb import follow_pb2 as follow
 from kvnode.pb import history_pb2 as history
 from kvnode.pb import lock_pb2 as lock
+from kvnode.pb import quota_pb2 as quota
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.health_pb2 import HealthCheckRequest
 from kvnode.pb.load_pb2 import TopRequest
@@ -205,6 +206,10 @@ CASES = [
     Case("/kvcluster.History/RevisionAt", history.RevisionAtRequest(), ANY_USER),
     Case("/kvcluster.History/Stamps", history.StampsRequest(), ANY_USER),
     Case("/kvcluster.Load/Top", TopRequest(), ANY_USER),
+    Case("/kvcluster.Quotas/Set", quota.QuotaSetRequest(), ROOT),
+    Case("/kvcluster.Quotas/Delete", quota.QuotaDeleteRequest(), ROOT),
+    Case("/kvcluster.Quotas/List", quota.QuotaListRequest(), ROOT),
+    Case("/kvcluster.Quotas/Usage", quota.QuotaUsageRequest(), ANY_USER),
     Case(FOLLOW + "Status", follow.FollowStatusRequest(), ANY_USER),
     Case(FOLLOW + "Step", follow.FollowRequest(step=follow.FollowRequest.FORCE_SWITCH), ROOT),
     Case(FOLLOW + "Relay", follow.RelayRequest(), ROOT),

@@ -90,7 +90,11 @@ def test_ranges_that_exceed_the_size_of_a_response_are_not_read(machine):
     store, response = machine.applier.store, rpc.TxnResponse()
     branch = finish(choose_branch(store, rpc.TxnRequest(success=[get(b"a"), get(b"b")])))
     reader = RangeReader(store, room_bytes=1)
-    finish(execute_branch(store, branch, reader, KeyWriter(store, machine.applier.lessor), response))
+    finish(
+        execute_branch(
+            store, branch, reader, KeyWriter(store, machine.applier.lessor, machine.applier.quotas), response
+        )
+    )
     assert reader.room_bytes < 0
     assert [len(each.response_range.kvs) for each in response.responses] == [1, 0]
 

@@ -69,6 +69,15 @@ def test_a_cluster_follows_its_source_and_takes_over() -> None:
     pytest.fail(f"these never happened: {missing}")
 
 
+def test_the_usage_of_quotas_equals_a_recount() -> None:
+    missing = {"recounted", "recounted in part", "over quota", "crash", "snapshot installed"}
+    for seed in range(30):
+        missing -= run(seed, PLANS["quotas"]).keys()
+        if not missing:
+            return
+    pytest.fail(f"these never happened: {missing}")
+
+
 def test_a_new_reader_with_a_full_disk_raises_no_alarm() -> None:
     """With this seed, a reader's disk is nearly full before it has applied its own addition."""
     assert run(90, PLANS["readers"])["acknowledged"]

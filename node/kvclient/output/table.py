@@ -53,6 +53,10 @@ class TablePrinter(Printer):
         self._console = Console()
         self._plain = SimplePrinter()
 
+    def rows(self, columns: Sequence[str], cells: Sequence[Sequence[object]]) -> None:
+        """Print a table for a command that etcdctl doesn't have."""
+        self._table(columns, cells)
+
     def answer(self, response: "AnyResponse", view: AnswerView) -> None:
         self._plain.answer(response, view)
 

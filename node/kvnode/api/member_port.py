@@ -28,6 +28,7 @@ from kvnode.server.memory import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.tokens import Tokens
 from kvnode.server.upkeep.disk import Disk
+from kvnode.server.upkeep.quotas import Quotas
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.status import KvError
 
@@ -144,6 +145,8 @@ class MemberPort(Protocol):
     leadership: Leadership
     snapshots: Snapshots
     disk: Disk
+    #: Only for a cluster with quotas.
+    quotas: Quotas
 
     @property
     def consensus(self) -> ConsensusPort: ...

@@ -22,6 +22,7 @@ from kvnode.api.services.lock import LockService
 from kvnode.api.services.maintenance import MaintenanceService
 from kvnode.api.services.passwords import Passwords
 from kvnode.api.services.queueing import Queueing
+from kvnode.api.services.quotas import QuotaService
 from kvnode.api.services.watch import WatchService
 from kvnode.api.streams import Streams
 from kvnode.api.token_wait import refusal_of, waiting_for_token
@@ -57,6 +58,7 @@ class Services:
             *FollowService(gate, self._streams).methods(),
             *HistoryService(gate).methods(),
             *self._load.methods(),
+            *QuotaService(gate).methods(),
             *LockService(gate, queueing).methods(),
             *ElectionService(gate, self._streams, queueing).methods(),
         )

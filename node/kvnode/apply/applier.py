@@ -39,10 +39,14 @@ from kvnode.apply.errors import (
     ResponseTooLargeError,
 )
 from kvnode.apply.following import Following
-from kvnode.apply.history import History, parse_stamp
+from kvnode.apply.history import History
+from kvnode.apply.history_commands import HistoryCommands
 from kvnode.apply.levels import COMMAND_LEVELS, ClusterLevel, LevelTooLowError
 from kvnode.apply.permissions import Permissions
 from kvnode.apply.position import read_applied
+from kvnode.apply.quotas.commands import CHANGING_QUOTAS, QuotaCommands, QuotaHandler
+from kvnode.apply.quotas.ledger import Ledger
+from kvnode.apply.quotas.limits import Limits
 from kvnode.apply.txn import execute_branch, write_branch
 from kvnode.apply.updates import Update, read_put, read_puts
 from kvnode.apply.writes import KeyWriter
@@ -56,7 +60,6 @@ from kvnode.mvcc.operations import Operations
 from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.rolling import CHECKPOINT_ENTRIES
 from kvnode.mvcc.store import Store
-from kvnode.pb.follow_pb2 import FollowState
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
     CompactionResponse,
@@ -175,9 +178,11 @@ class Applier:
             self.lessor = Lessor.open(engine, self.store.leases)
             self._cluster = ClusterCommands(engine, self.store, self.features)
             self.auth = AuthStore.open(engine)
-            copying = Copying(self.store, self.lessor, self._replace_users)
-            self.following = Following(self.store, self.lessor, self.auth, self._cluster, copying)
             self.history = History(engine)
+            self.quotas = Ledger(self.store)
+            quota_commands = QuotaCommands(self.store, self.quotas, self.history)
+            copying = Copying(self.store, self.lessor, quota_commands, self.features, self._replace_users)
+            self.following = Following(self.store, self.lessor, self.auth, self._cluster, copying)
             applied = read_applied(engine)
         except _FATAL:
             raise
@@ -206,7 +211,11 @@ class Applier:
         self.is_follow_news = False
         self.is_local = is_local
         self._member_id = member_id
-        self._writer = KeyWriter(self.store, self.lessor)
+        self._writer = KeyWriter(self.store, self.lessor, self.quotas)
+        self._limits = Limits(self.store, self.quotas)
+        self._history_commands = HistoryCommands(
+            self.history, self.store, self.auth, self.following, self.membership.cluster_id
+        )
         self._handlers: dict[int, Callable[[bytes, bool], ApplyResult | None]] = {
             CommandKind.PUT: self._put,
             CommandKind.DELETE_RANGE: self._delete_range,
@@ -217,10 +226,12 @@ class Applier:
             CommandKind.LEASE_REVOKE_MANY: self._lease_revoke_many,
             CommandKind.LEASE_CHECKPOINT: self._lease_checkpoint,
             CommandKind.FOLLOW: self._follow,
-            CommandKind.STAMP: self._stamp,
-            CommandKind.END_HISTORY: self._end_history,
+            CommandKind.STAMP: lambda payload, _: self._history_commands.stamp(payload, self._batch),
+            CommandKind.END_HISTORY: lambda payload, _: self._history_commands.end(self._batch),
         }
         self._handlers.update(self._cluster.handlers())
+        for kind, handler in quota_commands.handlers().items():
+            self._handlers[kind] = partial(self._change_quotas, handler)
         self._auth_commands = AuthCommands(
             self.auth,
             self.permissions,
@@ -298,6 +309,8 @@ class Applier:
                     else:
                         yield from self._pause()
                     position = self._commands(entry.data, position, results)
+                if self.quotas.is_on:
+                    self.quotas.save_if_due(batch)
             if index % CHECKPOINT_ENTRIES == 0:
                 store.checkpoint(index)
         changes = store.complete(index, term)
@@ -374,7 +387,7 @@ class Applier:
         now ``_unfinished``.
         """
         # decode_commands inlined, as this loop runs for every write on every member.
-        handlers = self._handlers
+        handlers, quotas = self._handlers, self.quotas
         is_local = self.is_local
         operations = self.store.operations
         clock = operations.clock
@@ -392,6 +405,8 @@ class Applier:
             kind, request_id, length = _unpack_header(data, position)
             position = start + length
             wants_answer = is_local(request_id)
+            if quotas.has_rates:
+                quotas.is_remote = not wants_answer and self.history.times.time_ms > quotas.recent_ms
             try:
                 handler = handlers.get(kind)
                 if handler is None or position > end:
@@ -434,18 +449,21 @@ class Applier:
             return self._alarm_error()
         key, value_at = read_put(payload)
         response: PutResponse | None = None
-        if key:
+        is_plain = len(key) > 0 and (not self.quotas.is_on or self._limits.has_room(key, 1, len(payload)))
+        if is_plain:
             self._writer.set(key, payload[value_at:], 0)
         else:
             request = parse(PutRequest, payload)
             check_put(request)
             refusal = self._writer.refusal(request)
+            if refusal is None and self.quotas.is_on and not self._has_room([request.key], payload):
+                refusal = finish(self._limits.refusal([request]))
             if refusal is not None:
                 return refusal
             response = PutResponse() if wants_answer else None
             self._writer.put(request, response)
         revision = self.store.commit()
-        return Written(revision, 0) if key and wants_answer else response
+        return Written(revision, 0) if is_plain and wants_answer else response
 
     def _delete_range(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:
@@ -464,9 +482,13 @@ class Applier:
         if self._cluster.refuses_writes:
             return self._alarm_error()
         update = None if self._cluster.has_no_space else read_puts(payload, UNLIMITED_OPS)
-        if update is not None and (
-            not update.compared_key
-            or self.store.index.latest(update.compared_key) >> MAIN_SHIFT == update.mod_revision
+        if (
+            update is not None
+            and (
+                not update.compared_key
+                or self.store.index.latest(update.compared_key) >> MAIN_SHIFT == update.mod_revision
+            )
+            and self._has_room(update.keys, payload)
         ):
             return self._update(update, payload, wants_answer)
         request = parse(TxnRequest, payload)
@@ -475,13 +497,19 @@ class Applier:
             check_txn(request, UNLIMITED_OPS)
         if self._cluster.has_no_space and txn_cost(request) > 0:
             return self._alarm_error()
-        if puts is not None:
+        if puts is not None and (not self.quotas.is_on or self._has_room([put.key for put in puts], payload)):
             for compare in request.compare:
                 if not holds(self.store, compare):
                     break
             else:
                 return self._put_in_txn(puts, wants_answer)
         return self._in_steps(self._txn_steps(request, wants_answer))
+
+    def _has_room(self, keys: list[bytes], payload: bytes) -> bool:
+        """Whether a request that puts these keys is too far from all quotas to need an exact check."""
+        return not self.quotas.is_on or all(
+            self._limits.has_room(key, len(keys), len(payload)) for key in keys
+        )
 
     def _update(self, update: Update, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         """Run a transaction that ``read_puts`` has recognized, and whose comparison holds."""
@@ -523,6 +551,8 @@ class Applier:
             check_branch(store, branch, self._writer.refusal_in_txn)
         except KvError as refusal:
             return refusal
+        if self.quotas.is_on and (exceeded := (yield from self._limits.refusal(branch.ops))):
+            return exceeded
         operations = store.operations
         before = operations.total
         if not wants_answer:
@@ -593,45 +623,15 @@ class Applier:
 
     def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         self._has_followed = self.is_follow_news = True
-        return self._in_steps(self._follow_steps(payload))
+        return self._in_steps(self._history_commands.follow(payload, self._batch))
 
-    def _follow_steps(self, payload: bytes) -> Steps[ApplyResult | None]:
-        following, store = self.following, self.store
-        phase, revision = following.writer_phase, store.writer_revision
-        result = yield from following.steps(payload, self._batch)
-        if following.writer_phase != phase:
-            self.history.end(revision, self._batch)
-            if phase == FollowState.NONE and following.has_level_2:
-                # The source's past becomes this cluster's, and it wasn't empty while this cluster was.
-                self.history.times.forget_runs(self._batch)
-        self.history.compacted(store.writer_compact_revision, self._batch)
-        return result
-
-    def _stamp(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        stamp, history, batch = parse_stamp(payload), self.history, self._batch
-        phase, revision = self.following.writer_phase, self.store.writer_revision
-        if phase != FollowState.FILLING:
-            if phase != FollowState.FOLLOWING:  # a copied change may be much older than its stamp
-                history.times.add(stamp, revision, batch, begins_history=not history.is_open)
-            if not history.is_open:
-                history.begin(stamp, self.membership.cluster_id, revision, self.auth.revision, batch)
-            elif not history.is_stamped:
-                history.name_term(stamp.term_id, batch)
-        return self._header() if wants_answer else None
-
-    def _end_history(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
-        self.history.end(self.store.writer_revision, self._batch)
-        return self._header() if wants_answer else None
+    def _change_quotas(self, handler: QuotaHandler, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        return self._in_steps(handler(payload, self._batch))
 
     def _replace_users(self, source: AuthStore) -> None:
         auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
         self._auth_commands.replace(source)
-        self._note_users(auth_revision, was_enabled)
-
-    def _note_users(self, auth_revision: int, was_enabled: bool) -> None:
-        """Tell the history if users have changed.  Turning auth on doesn't raise the auth revision."""
-        if self.auth.revision != auth_revision or self.auth.is_enabled != was_enabled:
-            self.history.users_changed(self.store.writer_revision, self.auth.revision, self._batch)
+        self._history_commands.note_users(auth_revision, was_enabled, self._batch)
 
     def _gate(
         self, kind: int, handler: Callable[[bytes, bool], ApplyResult | None]
@@ -648,13 +648,13 @@ class Applier:
     ) -> ApplyResult | None:
         if not self.features.allows(kind):
             return LevelTooLowError()
-        if kind not in CHANGING_USERS:
+        if kind not in CHANGING_USERS and kind not in CHANGING_QUOTAS:
             return handler(payload, wants_answer)
         if self._cluster.is_following_or_fenced:
             return self.following.refusal()
         auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
         result = handler(payload, wants_answer)
-        self._note_users(auth_revision, was_enabled)
+        self._history_commands.note_users(auth_revision, was_enabled, self._batch)
         return result
 
     def _header(self) -> ResponseHeader:

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from kvnode.apply.commands import CommandKind, decode_as_user, decode_authenticate, parse
 from kvnode.apply.errors import MalformedCommandError
 from kvnode.apply.permissions import Permissions
+from kvnode.apply.quotas.commands import CHANGING_QUOTAS
 from kvnode.apply.written import Written
 from kvnode.auth.caller import ANONYMOUS, MEMBER, Caller
 from kvnode.auth.errors import (
@@ -120,7 +121,7 @@ class AuthCommands:
                 caller, parse(pb.LeaseRevokeRequest, payload).ID
             ),
         }
-        for kind in (*admin, CommandKind.COMPACT, CommandKind.ALARM, CommandKind.FOLLOW):
+        for kind in (*admin, *CHANGING_QUOTAS, CommandKind.COMPACT, CommandKind.ALARM, CommandKind.FOLLOW):
             self._checks[kind] = self._check_root
         ungated: dict[int, _Handler] = handlers | admin | {CommandKind.AUTHENTICATE: self._authenticate}
         #: The handlers without permission checks.

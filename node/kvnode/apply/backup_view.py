@@ -1,4 +1,4 @@
-"""The state as a backup has it: without the source that the cluster follows, and without a feature level.
+"""The state as a backup has it: without the cluster's source, its feature level and the usage of its quotas.
 
 A restored cluster is a new one, which must take writes and needs a history of its own.  So the history in a
 backup has ended.  A restore can't make these changes itself, because it may be that of version 0.1.0.  They
@@ -11,6 +11,7 @@ from heapq import merge
 from kvnode.apply.following import FOLLOW_KEY
 from kvnode.apply.history import History
 from kvnode.apply.levels import LEVEL_KEY
+from kvnode.apply.quotas.ledger import USAGE_KEY
 from kvnode.storage.engine import ReadView
 from kvnode.storage.keyspace import REVISION_PREFIX, is_stamp_key
 from kvnode.storage.seal import read_seal
@@ -49,5 +50,5 @@ class BackupView:
             if key >= REVISION_PREFIX:
                 if not is_stamp_key(key):
                     yield record
-            elif key not in edits and not key.startswith(FOLLOW_KEY):
+            elif key not in edits and not key.startswith((FOLLOW_KEY, USAGE_KEY)):
                 yield record

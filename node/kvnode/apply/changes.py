@@ -51,6 +51,8 @@ class Kind(IntEnum):
     HASH = 6
     #: No data.  Everything that the cluster had written by this time came earlier in the stream.
     PROGRESS = 7
+    #: All rules of quotas, as `QuotaRules`.  A cluster needs feature level 2 to take them.
+    QUOTAS = 8
 
 
 class Change(NamedTuple):

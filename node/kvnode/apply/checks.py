@@ -121,7 +121,7 @@ def guarded_puts(request: TxnRequest, max_ops: int) -> list[PutRequest] | None:
         KvError: as ``check_txn``, which takes three times as long.
     """
     compares, success, failure = request.compare, request.success, request.failure
-    if not success or len(failure) > 1 or len(compares) + len(success) > max_ops:
+    if not success or len(failure) > 1 or max(len(compares), len(success)) > max_ops:
         return None
     for compare in compares:
         if not compare.key or compare.range_end:

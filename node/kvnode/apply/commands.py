@@ -84,6 +84,12 @@ class CommandKind(IntEnum):
     """LeaderStamp: the time of the next commands, and the ID of the leader's term (see ``history``)"""
     END_HISTORY = 16
     """No payload: the cluster was recovered, and may have lost writes (see ``history``)"""
+    QUOTA_SET = 17
+    """QuotaSetRequest"""
+    QUOTA_DELETE = 18
+    """QuotaDeleteRequest"""
+    QUOTA_COUNT = 19
+    """How many more keys to count for new rules, in decimal digits (see ``quotas.ledger``)"""
     AS_USER = 20
     """Another command on behalf of a user, whose permissions are checked at apply (see ``encode_as_user``)"""
     AUTH_ENABLE = 21

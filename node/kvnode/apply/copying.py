@@ -15,6 +15,8 @@ from google.protobuf.message import DecodeError
 from kvnode.apply.changes import UNKNOWN_TTL_S, Change, Kind, decode_changes, decode_leases, decode_records
 from kvnode.apply.commands import parse
 from kvnode.apply.errors import ApplyError, MalformedCommandError
+from kvnode.apply.levels import HISTORY_LEVEL, ClusterLevel
+from kvnode.apply.quotas.commands import QuotaCommands
 from kvnode.apply.writes import KeyWriter
 from kvnode.auth.records import Role, User
 from kvnode.auth.store import ENABLED_KEY, REVISION_KEY, AuthStore
@@ -52,11 +54,19 @@ class _Record(NamedTuple):
 
 
 class Copying:
-    """Changes keys, leases and users as the source did.  All methods may raise ``ApplyError``."""
+    """Changes keys, leases, users and quotas as the source did.  All methods may raise ``ApplyError``."""
 
-    def __init__(self, store: Store, lessor: Lessor, replace_users: Callable[[AuthStore], None]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        lessor: Lessor,
+        quotas: QuotaCommands,
+        features: ClusterLevel,
+        replace_users: Callable[[AuthStore], None],
+    ) -> None:
         self._store, self._lessor, self._replace_users = store, lessor, replace_users
-        self._writer = KeyWriter(store, lessor)
+        self._quotas, self._features = quotas, features
+        self._writer = KeyWriter(store, lessor, quotas.ledger)
         self._work = 0
 
     def _count(self) -> Sequence[None]:
@@ -64,11 +74,24 @@ class Copying:
         self._work += 1
         return () if self._work % RECORDS_PER_STEP else (None,)
 
+    def _decoded(self, data: bytes) -> list[Change]:
+        with _malformed("changes"):
+            changes = list(decode_changes([data]))
+        # Older members refuse all of the changes if they don't know one.
+        if self._features.level < HISTORY_LEVEL and any(change.kind is Kind.QUOTAS for change in changes):
+            raise MalformedCommandError(f"quotas below feature level {HISTORY_LEVEL}")
+        return changes
+
     # A snapshot.
+
+    def forget_usage(self, batch: WriteBatch) -> Steps[None]:
+        """Have the quotas counted again after the fill, because its records bypass the ledger."""
+        ledger = self._quotas.ledger
+        return ledger.forget(ledger.table.in_order(), batch)
 
     def users(self, data: bytes) -> None:
         """Take the users before the records, so that those are never unprotected."""
-        changes = _decoded(data)
+        changes = self._decoded(data)
         if [change.kind for change in changes] != [Kind.USERS]:
             raise MalformedCommandError("other changes than users during a fill")
         self._replace_users(_users(changes[0].data))
@@ -118,7 +141,7 @@ class Copying:
     def end_fill(self, revision: int, data: bytes, batch: WriteBatch) -> Steps[None]:
         """Go to the snapshot's revision, and take its leases, users and compaction mark."""
         store = self._store
-        changes = _decoded(data)
+        changes = self._decoded(data)
         if not store.writer_revision <= revision < _MAX_NUMBER:
             raise DivergedError(f"its snapshot has revision {revision}, not {store.writer_revision} or more")
         if revision > store.writer_revision:
@@ -172,7 +195,7 @@ class Copying:
     # The stream of changes.
 
     def changes(self, data: bytes, batch: WriteBatch) -> Steps[None]:
-        for change in _decoded(data):
+        for change in self._decoded(data):
             yield from self._take(change, batch)
 
     def _take(self, change: Change, batch: WriteBatch) -> Steps[None]:
@@ -184,6 +207,8 @@ class Copying:
                 yield from self._leases(change, batch)
             case Kind.USERS:
                 self._replace_users(_users(change.data))
+            case Kind.QUOTAS:
+                yield from self._quotas.replace(change.data, batch)
             case Kind.COMPACTION:
                 mark = int.from_bytes(change.data, "big", signed=True)
                 if store.writer_compact_revision < mark <= store.writer_revision:
@@ -252,11 +277,6 @@ def _malformed(what: str) -> Iterator[None]:
         yield
     except (ValueError, struct.error, DecodeError) as error:
         raise MalformedCommandError(f"{what} that can't be read") from error
-
-
-def _decoded(data: bytes) -> list[Change]:
-    with _malformed("changes"):
-        return list(decode_changes([data]))
 
 
 def _users(data: bytes) -> AuthStore:

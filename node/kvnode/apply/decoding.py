@@ -20,6 +20,7 @@ from kvnode.apply.errors import MalformedCommandError
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.follow_pb2 import FollowRequest
 from kvnode.pb.history_records_pb2 import LeaderStamp
+from kvnode.pb.quota_pb2 import QuotaDeleteRequest, QuotaSetRequest
 
 __all__ = ["DecodedCommand", "decode_entry"]
 
@@ -33,6 +34,8 @@ _MESSAGES: Final[Mapping[CommandKind, type[Message]]] = {
     CommandKind.LEASE_CHECKPOINT: pb.LeaseCheckpointRequest,
     CommandKind.ALARM: pb.AlarmRequest,
     CommandKind.STAMP: LeaderStamp,
+    CommandKind.QUOTA_SET: QuotaSetRequest,
+    CommandKind.QUOTA_DELETE: QuotaDeleteRequest,
     CommandKind.AUTH_ENABLE: pb.AuthEnableRequest,
     CommandKind.AUTH_DISABLE: pb.AuthDisableRequest,
     CommandKind.USER_ADD: pb.AuthUserAddRequest,

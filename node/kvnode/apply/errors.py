@@ -4,7 +4,7 @@ Codes and texts are etcd's.  Errors of revisions and leases are in ``kvnode.mvcc
 ``kvnode.lease.errors``.
 """
 
-from kvnode.status import KvError, StatusCode
+from kvnode.status import KvError, ReasonCode, StatusCode
 
 __all__ = [
     "ApplyError",
@@ -12,6 +12,7 @@ __all__ = [
     "DowngradeInProgressError",
     "DuplicateKeyError",
     "InvalidDowngradeTargetError",
+    "InvalidQuotaError",
     "InvalidSortOptionError",
     "KeyNotFoundError",
     "KeyNotProvidedError",
@@ -23,6 +24,7 @@ __all__ = [
     "NoSpaceError",
     "NotEnoughVotersError",
     "PeerUrlExistsError",
+    "QuotaExceededError",
     "ReaderPromotionError",
     "ResponseTooLargeError",
     "TooManyLearnersError",
@@ -111,6 +113,23 @@ class NoSpaceError(ApplyError):
 
     code = StatusCode.RESOURCE_EXHAUSTED
     text = "mvcc: database space exceeded"
+
+
+class QuotaExceededError(ApplyError):
+    """A write would exceed the quota of a prefix.  etcd has no such error."""
+
+    code = StatusCode.RESOURCE_EXHAUSTED
+    prefix = "quota exceeded: "
+
+    def __init__(self, text: str, **numbers: float) -> None:
+        super().__init__(f"{text} {ReasonCode.QUOTA_EXCEEDED.tag(**numbers)}")
+
+
+class InvalidQuotaError(ApplyError):
+    """A rule for a quota can't be set."""
+
+    code = StatusCode.INVALID_ARGUMENT
+    prefix = "invalid quota: "
 
 
 class CorruptClusterError(ApplyError):

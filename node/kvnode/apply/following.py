@@ -22,7 +22,7 @@ from kvnode.lease.lessor import Lessor
 from kvnode.mvcc.compaction import NEVER_COMPACTED
 from kvnode.mvcc.store import Store
 from kvnode.pb.follow_pb2 import FollowRequest, FollowResponse, FollowState
-from kvnode.status import KvError, StatusCode
+from kvnode.status import KvError, ReasonCode, StatusCode
 from kvnode.storage.engine import ReadView, WriteBatch
 from kvnode.storage.keyspace import meta_key, prefix_end
 from kvnode.storage.seal import FIRST_REVISION
@@ -136,7 +136,8 @@ class Following:
         """Return the error for a change that only FOLLOW commands may make at present."""
         if not self._state.fenced_by:
             return FollowingError()
-        return FollowRefusedError(f"this cluster was switched to {self._state.replaced_by}; write there")
+        text = f"this cluster was switched to {self._state.replaced_by}; write there"
+        return FollowRefusedError(f"{text} {ReasonCode.SWITCHED.tag()}")
 
     def check_empty(self) -> None:
         if not self.is_empty:
@@ -241,6 +242,7 @@ class Following:
             self._staged.append(request.data, batch)
         elif request.step in (FollowRequest.FILL, FollowRequest.REFILL):
             self.has_filled = True
+            yield from copying.forget_usage(batch)
             if request.step == FollowRequest.FILL:
                 yield from copying.fill(request.data)
             else:

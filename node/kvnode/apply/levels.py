@@ -36,7 +36,7 @@ __all__ = [
 
 #: The highest level that this program understands.  Version 0.1.0 has level 0.
 #: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers.
-#: Level 2 adds the history's identity and times, and fences with owners.
+#: Level 2 adds the history's identity and times, fences with owners, and quotas for prefixes.
 FEATURE_LEVEL: Final = 2
 HISTORY_LEVEL: Final = 2
 #: The level of each kind of command that needs more than level 0.
@@ -44,6 +44,9 @@ COMMAND_LEVELS: Final[dict[int, int]] = {
     CommandKind.FOLLOW: 1,
     CommandKind.STAMP: HISTORY_LEVEL,
     CommandKind.END_HISTORY: HISTORY_LEVEL,
+    CommandKind.QUOTA_SET: HISTORY_LEVEL,
+    CommandKind.QUOTA_DELETE: HISTORY_LEVEL,
+    CommandKind.QUOTA_COUNT: HISTORY_LEVEL,
 }
 #: The level of a membership change that adds a reader.  Version 0.1.0 skips such a change as malformed.
 READER_LEVEL: Final = 1

@@ -7,6 +7,7 @@ records always agree on a key's lease.
 from collections.abc import Sequence
 
 from kvnode.apply.errors import KeyNotFoundError
+from kvnode.apply.quotas.ledger import Ledger
 from kvnode.base.steps import RECORDS_PER_STEP, Steps, slices_of
 from kvnode.lease.errors import LeaseNotFoundError
 from kvnode.lease.lessor import Lessor
@@ -21,11 +22,12 @@ __all__ = ["KeyWriter"]
 
 
 class KeyWriter:
-    """Writes keys, and attaches them to leases or detaches them."""
+    """Writes keys, attaches them to leases or detaches them, and counts them for quotas."""
 
-    __slots__ = ("_lessor", "_store")
+    __slots__ = ("_ledger", "_lessor", "_store")
 
-    def __init__(self, store: Store, lessor: Lessor) -> None:
+    def __init__(self, store: Store, lessor: Lessor, ledger: Ledger) -> None:
+        self._ledger = ledger
         self._store = store
         self._lessor = lessor
 
@@ -68,7 +70,9 @@ class KeyWriter:
         store = self._store
         leases = store.leases
         old_lease = leases.get(key, 0) if leases else 0
-        store.put(key, value, lease)
+        previous = store.put(key, value, lease)
+        if self._ledger.is_on:
+            self._ledger.record(key, len(key) + len(value), previous)
         operations = store.operations
         operations.puts += 1
         operations.put_bytes += len(key) + len(value)
@@ -120,6 +124,8 @@ class KeyWriter:
         store = self._store
         leases = store.leases
         lease = leases.get(key, 0) if leases else 0
-        store.delete(key, listed)
+        previous = store.delete(key, listed)
+        if self._ledger.is_on:
+            self._ledger.record(key, 0, previous)
         if lease:
             self._lessor.detach(key, lease)

@@ -14,11 +14,13 @@ from itertools import chain
 from typing import Final
 
 from kvnode.apply.history import move_branch
+from kvnode.apply.quotas.ledger import RULES_KEY
 from kvnode.auth.store import ENABLED_KEY, REVISION_KEY
 from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Hash, Kind, decode_leases, decode_records
 from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.mvcc.records import encode_tombstone
 from kvnode.pb.kv_pb2 import Event
+from kvnode.pb.quota_pb2 import QuotaRules
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError
 from kvnode.storage.keyspace import (
@@ -128,6 +130,14 @@ class Replay:
             self._forget(is_about_users)
             self._head.update(records)
 
+    def replace_quotas(self, data: bytes) -> None:
+        """Take these ``QuotaRules``, unless they are older than the present ones."""
+        if (
+            QuotaRules.FromString(data).version
+            >= QuotaRules.FromString(self._head.get(RULES_KEY, b"")).version
+        ):
+            self._head[RULES_KEY] = data
+
     def sha256(self) -> str:
         """Return a digest that tells results apart, and is known before their records are read."""
         known = self._origin, self.header.encode(), self.time_ms, sorted(self._head.items())
@@ -199,6 +209,8 @@ class Replay:
                         self._head.pop(_lease_key(lease_id), None)
             case Kind.USERS:
                 self.replace_users(decode_records(change.data))
+            case Kind.QUOTAS:
+                self.replace_quotas(change.data)
             case Kind.COMPACTION:
                 mark = int.from_bytes(change.data, "big", signed=True)
                 self.compact_revision = max(self.compact_revision, mark)

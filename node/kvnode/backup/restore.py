@@ -18,6 +18,7 @@ from typing import Final
 from kvnode.apply.history import History
 from kvnode.apply.levels import ClusterLevel
 from kvnode.apply.membership import MemberRecord, write_members
+from kvnode.apply.quotas.ledger import USAGE_KEY
 from kvnode.backup.replay import Replay
 from kvnode.config.urls import normalized
 from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
@@ -132,6 +133,8 @@ def restore(
             opened.load(engine)
             batch = engine.batch()
             History(engine).end(opened.header.revision, batch)  # a backup's has ended, but not a volume's
+            for key, _ in engine.iterate(USAGE_KEY, prefix_end(USAGE_KEY), include_value=False):
+                batch.delete(key)  # a volume's usage needs versions that ``mark_compacted`` would drop
             _replace_membership(engine, batch, cluster_id, member_ids, initial_cluster)
             batch.put(*seal_record(revision, GENESIS_INDEX, GENESIS_TERM, revision, 0))
             if mark_compacted:

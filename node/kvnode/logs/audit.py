@@ -33,6 +33,7 @@ from kvnode.pb import (
     history_pb2,
     load_pb2,
     lock_pb2,
+    quota_pb2,
     readers_pb2,
     rpc_pb2,
 )
@@ -51,7 +52,17 @@ RETRY_S: Final = 1.0
 CLOSE_S: Final = 1.0
 
 #: Importing these modules registers the services' descriptions.
-_LOADED = (auth_pb2, election_pb2, health_pb2, history_pb2, load_pb2, lock_pb2, readers_pb2, rpc_pb2)
+_LOADED = (
+    auth_pb2,
+    election_pb2,
+    health_pb2,
+    history_pb2,
+    load_pb2,
+    lock_pb2,
+    quota_pb2,
+    readers_pb2,
+    rpc_pb2,
+)
 
 #: The only request fields that are written: they say what a request is about.
 _LOGGED_FIELDS: Final = frozenset({
@@ -61,6 +72,8 @@ _LOGGED_FIELDS: Final = frozenset({
     "checkpoints", "create_request", "cancel_request", "watch_id",
     # Users and roles.
     "user", "role", "perm", "permType",
+    # Quotas.
+    "rule", "prefix", "max_keys", "max_bytes", "max_bytes_per_second", "report_only",
     # Members.
     "memberID", "member_id", "alarm", "action", "peerURLs", "isLearner", "targetID", "target",
 })  # fmt: skip

@@ -30,6 +30,7 @@ class Operations:
         "lease_ttl_s",
         "leases_granted",
         "leases_revoked",
+        "over_quota",
         "put_bytes",
         "puts",
         "range_failed_s",
@@ -57,6 +58,8 @@ class Operations:
         self.txns = 0
         #: Records deleted by compactions.
         self.compacted = 0
+        #: Writes over the quota of a prefix, by what happened to them.
+        self.over_quota = {"delayed": 0, "refused": 0, "reported": 0}
         self.leases_granted = 0
         self.leases_revoked = 0
         self.lease_ttl_s = Histogram(doubling(1.0, 24))

@@ -19,16 +19,20 @@ __all__ = [
     "encode_put_event",
     "encode_record",
     "encode_tombstone",
+    "find_field",
     "key_if_new",
     "key_of_record",
     "length_prefixed",
     "new_key_fields",
     "parse_record",
     "value_offset",
+    "value_size",
     "varint",
 ]
 
 _UINT64_MASK: Final = 2**64 - 1
+#: ``find_field`` gives up after this many fields, because a client may have chosen the bytes.
+_SEARCHED_FIELDS: Final = 16
 
 
 def _pairs(second: range) -> tuple[bytes, ...]:
@@ -83,6 +87,39 @@ def encode_record(
 def value_offset(record: bytes, value: bytes, lease: int) -> int:
     """Return where the value begins in its record; only the lease follows it."""
     return len(record) - len(value) - (1 + len(varint(lease)) if lease else 0)
+
+
+def value_size(outline: bytes, whole_bytes: int) -> int:
+    """Return the size of a record's value, from what ``Engine.outline`` returns."""
+    missing_bytes = whole_bytes - len(outline)
+    if not missing_bytes:
+        start, stop = find_field(outline, 0, whole_bytes, 0x2A)
+        return stop - start
+    size = missing_bytes - 2  # the tag and the length are missing too
+    while 1 + len(varint(size)) + size > missing_bytes:
+        size -= 1
+    return size
+
+
+def find_field(data: bytes, at: int, stop: int, wanted: int) -> tuple[int, int]:
+    """Return where the content of a message's field with a one-byte tag begins and ends, or zeroes."""
+    for _ in range(_SEARCHED_FIELDS):
+        if at >= stop:
+            break
+        tag, last = data[at], min(at + 10, stop - 1)
+        number, weight = 0, 1  # mypyc compiles ``<<`` to a function call
+        while at < last:
+            at += 1
+            number += (data[at] & 0x7F) * weight
+            if data[at] < 0x80:
+                break
+            weight *= 0x80
+        at += 1
+        if tag == wanted and at + number <= stop:
+            return at, at + number
+        if tag & 7:
+            at += number
+    return 0, 0
 
 
 def encode_tombstone(key: bytes) -> bytes:

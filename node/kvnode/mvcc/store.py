@@ -28,6 +28,7 @@ from kvnode.mvcc.records import (
     key_of_record,
     parse_record,
     value_offset,
+    value_size,
 )
 from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, REVISIONS_END, key_of, keys_of, pack, parse_key
 from kvnode.mvcc.rolling import RollingHash
@@ -200,6 +201,16 @@ class Store:
         record = self._young.get(packed) or self._old.get(packed) or self.engine.outline(key_of(packed))[0]
         return record or self.scanned_record(packed)
 
+    def value_size(self, packed: int) -> int:
+        """Return the size of a version's value, without reading a large one."""
+        record = self._young.get(packed) or self._old.get(packed)
+        if record is None:
+            outline, whole_bytes = self.engine.outline(key_of(packed))
+            if whole_bytes:
+                return value_size(outline, whole_bytes)
+            record = self.scanned_record(packed)  # reports that it is missing
+        return value_size(record, len(record))
+
     def changes_since(self, revision: int) -> Iterator[Change]:
         """Yield the changes from ``revision`` on, in order.
 
@@ -226,8 +237,8 @@ class Store:
         self._put_record = batch.put
         self._put_value = batch.put_value
 
-    def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """Set a key in the open transaction."""
+    def put(self, key: bytes, value: bytes, lease: int) -> int:
+        """Set a key in the open transaction.  Return the replaced version, or 0."""
         main = self._main
         sub = self._sub
         self._sub = sub + 1
@@ -250,9 +261,10 @@ class Store:
             self.leases[key] = lease
         elif self.leases:
             self.leases.pop(key, None)
+        return previous
 
-    def delete(self, key: bytes, listed: int = 0) -> None:
-        """Delete a live key in the open transaction.  For ``listed``, see ``KeyIndex.delete``."""
+    def delete(self, key: bytes, listed: int = 0) -> int:
+        """Delete a live key, and return its last version.  For ``listed``, see ``KeyIndex.delete``."""
         main = self._main
         sub = self._sub
         self._sub = sub + 1
@@ -268,6 +280,7 @@ class Store:
         self._changes.append(Change(key, packed, record, previous))
         if self.leases:
             self.leases.pop(key, None)
+        return previous
 
     def move_to(self, main: int, sub: int) -> None:
         """Give the next change a later revision than it would get, as in a snapshot with gaps."""

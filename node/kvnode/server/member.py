@@ -50,6 +50,7 @@ from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
 from kvnode.server.upkeep.quota_compaction import QuotaCompaction
 from kvnode.server.upkeep.quota_file import follow_quota_file
+from kvnode.server.upkeep.quotas import Quotas
 from kvnode.server.upkeep.saved_index import SavedIndex
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.data_dir import DataDirectory, Identity, OpenData
@@ -120,6 +121,7 @@ class Member:
         self.readers = Readers(consensus, state)
         self.disk = Disk(config, consensus, state, jobs, stats)
         self._quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats)
+        self.quotas = Quotas(consensus, state, self.clock.now_ms)
         self._saved_index = SavedIndex(config, data, opened.log, state)
         self._compaction = Compaction(config, consensus, state, self._saved_index, jobs, stats)
         self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)
@@ -226,6 +228,9 @@ class Member:
         start("auto-compaction", self._compaction.follow_policy)
         start("following the quota's file", partial(follow_quota_file, self.config.quota_file, self.stats))
         start("keeping room in the quota", self._quota_compaction.keep_room)
+        start("counting keys for quotas", self.quotas.count_keys)
+        start("settling the rates of quotas", self.quotas.settle_rates)
+        start("watching the usage of quotas", self.quotas.watch_usage)
         start("keeping the cluster version", partial(keep_cluster_version, self.consensus, state))
         start("saving the index", self._saved_index.keep_recent)
         start("keeping room on the disk", self.disk.keep_room)

@@ -349,6 +349,7 @@ _COMMANDS: Final = {
     "move-leader": ("maintenance:move_leader", "Make another member the leader."),
     "options": ("maintenance:options", "Print the global options."),
     "put": ("kv:put", "Write a key."),
+    "quota": ("quota:quota", "Limit the keys, bytes and write rate of prefixes."),
     "role": ("role:role", "Manage roles and their permissions."),
     "rollback": ("rollback:rollback", "Bring the keys of a prefix back to an earlier time."),
     "status": ("status:status", "Show at a glance whether the cluster is healthy."),

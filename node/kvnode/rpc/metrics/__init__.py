@@ -17,6 +17,7 @@ from kvnode.rpc.metrics.load import load_metrics
 from kvnode.rpc.metrics.memory import memory_metrics
 from kvnode.rpc.metrics.network import network_metrics
 from kvnode.rpc.metrics.process import process_metrics
+from kvnode.rpc.metrics.quotas import quota_metrics
 from kvnode.rpc.metrics.readers import reader_metrics
 from kvnode.rpc.metrics.server import server_metrics
 from kvnode.rpc.metrics.store import store_metrics
@@ -35,6 +36,7 @@ class Metrics:
             lambda: server_metrics(member, services.probes),
             lambda: store_metrics(member, services),
             lambda: follow_metrics(member),
+            lambda: quota_metrics(member),
             lambda: reader_metrics(member),
             lambda: disk_metrics(member.stats),
             lambda: memory_metrics(member.memory),

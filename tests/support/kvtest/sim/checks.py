@@ -48,6 +48,7 @@ def digest(applier: Applier) -> Digest:
         frozenset(applier.membership.removed),
         applier.conf_state,
         (applier.cluster_version.version, applier.cluster_version.downgrade_target),
+        applier.quotas.stored_rules.SerializeToString(),
         (auth.is_enabled, auth.revision),
         tuple(map(auth.user, auth.user_names())),
         tuple(map(auth.role, auth.role_names())),

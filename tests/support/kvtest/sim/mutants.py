@@ -73,6 +73,23 @@ MUTANTS = (
         "self.before_proposal()",
         "pass",
     ),
+    # Quotas.
+    Mutant(
+        "usage-not-saved-at-compaction",
+        "compacts the versions that its next start needs to know the usage of quotas",
+        "kvnode.apply.quotas.ledger:Ledger.save_if_due",
+        "is_compacted or ",
+        "",
+        "quotas",
+    ),
+    Mutant(
+        "usage-counted-twice",
+        "counts a write for a new quota although the count has yet to reach its key",
+        "kvnode.apply.quotas.ledger:Ledger.record",
+        "cursor is None or key < cursor",
+        "True",
+        "quotas",
+    ),
     # Durability.
     Mutant(
         "promise-before-disk",

@@ -68,6 +68,9 @@ class SimPlan:
     reader_changes: float = 0.0
     #: Unless this is 0, the cluster follows a source at first, and switches during the run.
     follower_kills: float = 0.0
+    #: Rules of quotas are set and deleted, and a client writes under them.
+    quota_changes: float = 0.0
+    quota_writes: float = 0.0
 
 
 PLANS = {
@@ -142,6 +145,9 @@ PLANS = {
         backups=0.0,
         max_members=4,
     ),
+    "quotas": SimPlan(
+        quota_changes=1.5, quota_writes=25.0, writes=20.0, crashes=0.5, repair_s=(0.01, 0.5), log_entries=30
+    ),
 }
 
 
@@ -184,6 +190,8 @@ _RATES = {
     "alarms": "a",
     "follower_kills": "g",
     "reader_changes": "h",
+    "quota_changes": "l",
+    "quota_writes": "v",
 }
 _KINDS = {letter: kind for kind, letter in _RATES.items()}
 

@@ -159,6 +159,7 @@ class WatchedReplica(Replica):
             world.history.changed(process.member_id, batch.changes)
         with process.disk.without_damage():
             world.times.applied(self.applier, applied, batch)
+        world.quotas.check(process.member_id, self.applier)
         if world.follower is not None:
             world.follower.source.check(process.member_id, self.applier)
         self._revision_goes_on()
@@ -201,6 +202,7 @@ class WatchedReplica(Replica):
         with self._process.disk.without_damage():
             self._world.history.state(self._process.member_id, self.applier)
             self._world.times.state(self._process.member_id, self.applier)
+        self._world.quotas.check(self._process.member_id, self.applier)
 
     def _revision_goes_on(self) -> None:
         revision = self.applier.store.current_revision

@@ -106,6 +106,7 @@ def _unfinished(world: "SimWorld") -> str | None:
             (process.member.state.is_reader and process.member.readers.problem, "has not caught up"),
             (consensus.refuses_clients, "refuses clients"),
             (process.store.is_compacting, "compacts"),
+            (process.applier.quotas.uncounted, "has not counted all keys for its quotas"),
         ):
             if is_unfinished:
                 return f"member {process.member_id} {what}"

@@ -21,6 +21,7 @@ from unittest.mock import patch
 from kvnode.api.services.maintenance import MaintenanceService
 from kvnode.apply import applier, copying, stamp_store, writes
 from kvnode.apply.genesis import write_genesis
+from kvnode.apply.quotas import commands, ledger
 from kvnode.lease import lessor
 from kvnode.mvcc import key_blocks, store, watch
 from kvnode.raft import pacing
@@ -32,6 +33,7 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
+from kvnode.server.upkeep import quotas
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
@@ -67,6 +69,10 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     # The index is saved often, and in several pieces.
     (store, "UNSAVED_BYTES", 50_000),
     (store.Store.copy_index, "__defaults__", (3,)),
+    # The keys of a new quota are counted by several commands.
+    (commands, "FIRST_KEYS", 2),
+    (quotas, "SLICE_KEYS", 1),
+    (ledger, "UNSAVED_BYTES", 50_000),
     (lessor, "CHECKPOINT_INTERVAL_S", 1.0),
     # The leader delays messages although its clients are slow.
     (pacing, "FOLLOWED_COUNT", 1),

@@ -26,6 +26,7 @@ from kvtest.sim.following import SimFollower
 from kvtest.sim.network import SimNetwork
 from kvtest.sim.plan import Act, SimPlan, schedule_of
 from kvtest.sim.process import Process
+from kvtest.sim.quotas import SimQuotas
 from kvtest.sim.recovery import recover
 from kvtest.sim.requests import ask_anything
 from kvtest.sim.seams import simulated
@@ -87,6 +88,7 @@ class SimWorld:
         self.network = SimNetwork(self)
         self.clients = SimClients(self)
         self.backups = Backups(self)
+        self.quotas = SimQuotas(self)
         self.faults = SimFaults(self)
         self.follower: SimFollower | None = None
         self._works: dict[str, Callable[[], None]] = {
@@ -113,6 +115,8 @@ class SimWorld:
             "backups": self.backups.take,
             "user_changes": self.clients.change_users,
             "alarms": self.clients.change_alarm,
+            "quota_changes": self.quotas.change_rule,
+            "quota_writes": self.quotas.write,
         }
 
     # --- the run

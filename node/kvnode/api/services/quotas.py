@@ -1,0 +1,97 @@
+"""The Quotas service: limits for prefixes, and their usage."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from google.protobuf.message import Message
+
+from kvnode.api.gate import Access, Gate
+from kvnode.api.port import Call, Method, RpcError, UnaryMethod
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.errors import InvalidQuotaError
+from kvnode.apply.levels import COMMAND_LEVELS, LevelTooLowError
+from kvnode.apply.quotas.report import fullest
+from kvnode.apply.quotas.rules import Rule, check_rule
+from kvnode.auth.caller import Caller
+from kvnode.auth.errors import PermissionDeniedError
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.pb import quota_pb2 as pb
+from kvnode.read.ranges import FROM_KEY
+from kvnode.status import StatusCode
+from kvnode.storage.keyspace import prefix_end
+
+__all__ = ["QuotaService"]
+
+#: With the longest prefixes, an answer with this many has 4 MB.
+MAX_USAGES: Final = 5000
+_PATH: Final = "/kvcluster.Quotas/"
+
+
+class QuotaService:
+    """kvcluster.Quotas."""
+
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        self._member = gate.member
+
+    def methods(self) -> Sequence[Method]:
+        unary = self._gate.unary
+        usage = unary(pb.QuotaUsageRequest, self.usage, access=Access.ANY_USER, is_cancellable=True)
+        return (
+            UnaryMethod(f"{_PATH}Set", unary(pb.QuotaSetRequest, self.set)),
+            UnaryMethod(f"{_PATH}Delete", unary(pb.QuotaDeleteRequest, self.delete)),
+            UnaryMethod(f"{_PATH}List", unary(pb.QuotaListRequest, self.list)),
+            UnaryMethod(f"{_PATH}Usage", usage),
+        )
+
+    async def set(self, request: pb.QuotaSetRequest, call: Call) -> Message:
+        if not request.HasField("rule"):
+            raise InvalidQuotaError("the request has no rule")
+        check_rule(request.rule)
+        return await self._propose(CommandKind.QUOTA_SET, request, call)
+
+    async def delete(self, request: pb.QuotaDeleteRequest, call: Call) -> Message:
+        check_rule(pb.QuotaRule(prefix=request.prefix))
+        return await self._propose(CommandKind.QUOTA_DELETE, request, call)
+
+    async def list(self, request: pb.QuotaListRequest, call: Call) -> pb.QuotaListResponse:
+        await self._catch_up()
+        self._gate.admit(call, Access.ROOT)
+        return pb.QuotaListResponse(quotas=self._member.applier.quotas.stored_rules)
+
+    async def usage(self, request: pb.QuotaUsageRequest, call: Call) -> pb.QuotaUsageResponse:
+        if not 0 <= request.limit <= MAX_USAGES:
+            raise RpcError(StatusCode.INVALID_ARGUMENT, f"limit must be between 0 and {MAX_USAGES}")
+        await self._catch_up()
+        is_wanted = partial(self._is_wanted, request.prefix, self._gate.reader(call))
+        steps = fullest(self._member.applier.quotas.table, request.limit or MAX_USAGES, is_wanted)
+        try:
+            next(steps)  # at once, so that a short list is exactly that of the header's revision
+        except StopIteration as done:
+            response: pb.QuotaUsageResponse = done.value
+            return response
+        return await this_scheduler().run(steps, Priority.CLIENT)
+
+    def _is_wanted(self, asked: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
+        if asked != rule.pattern and not prefix.startswith(asked):
+            return False
+        try:
+            if caller is not None:
+                self._member.applier.auth.check_read(caller, prefix or b"\0", prefix_end(prefix) or FROM_KEY)
+        except PermissionDeniedError:
+            return False
+        return True
+
+    async def _catch_up(self) -> None:
+        await self._member.consensus.confirm_linearizable()
+        await self._member.state.written()
+
+    async def _propose(self, kind: CommandKind, request: Message, call: Call) -> Message:
+        self._gate.check_filled()
+        member, level = self._member, COMMAND_LEVELS[kind]
+        if member.applier.features.level < level and (obstacle := await member.leveling.obstacle(level)):
+            raise LevelTooLowError(f"quotas need feature level {level}, but {obstacle}")
+        request.DiscardUnknownFields()
+        caller = self._gate.caller(call)
+        return await member.consensus.propose_and_wait(kind, request.SerializeToString(), caller)

@@ -1,0 +1,1 @@
+"""Quotas for prefixes: their rules, their usage, and which writes they refuse."""

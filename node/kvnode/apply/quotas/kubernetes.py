@@ -1,0 +1,32 @@
+"""Recognizes the updates that Kubernetes makes in order to delete an object.
+
+They make the object larger, and a full prefix could never be emptied if they were refused.
+"""
+
+from typing import Final
+
+from kvnode.mvcc.records import find_field
+
+__all__ = ["is_being_deleted", "is_encrypted"]
+
+_PROTOBUF: Final = b"k8s\0"
+_CBOR: Final = b"\xd9\xd9\xf7"
+#: The tags of ``Unknown.raw``, an object's ``metadata``, and its ``deletionTimestamp``.
+_TIMESTAMP_PATH: Final = (0x12, 0x0A, 0x4A)
+#: The type of the condition that a pod gets before it is evicted, as protobuf encodes it.
+_EVICTION: Final = b"\x0a\x10DisruptionTarget"
+
+
+def is_encrypted(value: bytes) -> bool:
+    return value.startswith(b"k8s:enc:")
+
+
+def is_being_deleted(value: bytes) -> bool:
+    if value.startswith(_CBOR):
+        return b"deletionTimestamp" in value
+    if not value.startswith(_PROTOBUF):
+        return value.startswith(b"{") and b'"deletionTimestamp":"' in value
+    start, stop = len(_PROTOBUF), len(value)
+    for tag in _TIMESTAMP_PATH:
+        start, stop = find_field(value, start, stop, tag)
+    return start < stop or _EVICTION in value

@@ -1,0 +1,174 @@
+"""Keeps the usage of quotas exact, and stores it.
+
+A meta record in every batch would make all tables of LevelDB overlap (see ``storage.seal``).  So the usage is
+saved only from time to time, and a start adds the changes since.  It needs the versions that those replaced,
+so a compaction beyond the saved revision saves the usage too.
+
+The keys that a new rule finds are counted in slices, each by a command of its own.  So other writes go on,
+and all members have the same usage even while it is incomplete.
+"""
+
+import struct
+from typing import Final
+
+from kvnode.apply.quotas.rules import Account, Rule, RuleTable
+from kvnode.base.steps import ITEMS_PER_STEP, RECORDS_PER_STEP, Steps, slices_of
+from kvnode.mvcc.loading import RECORD_COST_BYTES
+from kvnode.mvcc.records import key_of_record, value_size
+from kvnode.mvcc.revision import REVISIONS_END, is_tombstone, parse_key
+from kvnode.mvcc.store import Store
+from kvnode.pb.quota_pb2 import QuotaRules
+from kvnode.storage.engine import WriteBatch
+from kvnode.storage.keyspace import is_seal_key, meta_key, prefix_end, revision_key
+
+__all__ = ["RULES_KEY", "USAGE_KEY", "Ledger"]
+
+#: Has the ``QuotaRules``.
+RULES_KEY: Final = meta_key("quota/rules")
+#: Has the revision of the saved usage, whose other keys begin with this one.  Backups leave them all out,
+#: because a replay or an older member changes keys without counting them.
+USAGE_KEY: Final = meta_key("quota/usage")
+#: Followed by a pattern.  The value is the rule's cursor, or empty once all keys are counted.
+_CURSOR_PREFIX: Final = USAGE_KEY + b"/cursor/"
+#: Followed by the length of a pattern (2 bytes), the pattern, and a prefix.  The value is keys and bytes.
+_ACCOUNT_PREFIX: Final = USAGE_KEY + b"/account/"
+_ACCOUNT: Final = struct.Struct(">qq")
+#: Save when a start would have this much to read, as ``mvcc.loading`` measures it: 60,000 small puts.
+UNSAVED_BYTES = 64 * 2**20
+
+
+class Ledger:
+    """The rules and the usage of one state, including the changes of the open batch."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.stored_rules = QuotaRules.FromString(store.engine.get(RULES_KEY) or b"")
+        self.table = RuleTable()
+        for message in self.stored_rules.rules:
+            self.table.add(Rule(message))
+        self.has_rates = any(rule.rate for rule in self.table.by_pattern.values())
+        #: Not replicated: whether the current command adds to ``Rule.remote_bytes``.  Those of other members
+        #: do, if their time is after ``recent_ms``.
+        self.is_remote = False
+        self.recent_ms = 1 << 60
+        self._unsaved: list[tuple[Rule, Account]] = []
+        self._unsaved_bytes = 0
+        self._saved_revision = int.from_bytes(store.engine.get(USAGE_KEY) or b"", "big")
+        #: Whether counting has begun.  Until then, rules from a backup have no effect on the state.
+        self.is_on = self._saved_revision > 0
+        if self.is_on:
+            self._load()
+            self._add_later_changes()
+
+    @property
+    def uncounted(self) -> list[Rule]:
+        """The rules whose usage is incomplete."""
+        return [rule for rule in self.table.in_order() if rule.cursor is not None]
+
+    def size_of(self, key: bytes, packed: int) -> int:
+        """Return what a version counts for; 0 if there is none."""
+        return len(key) + self._store.value_size(packed) if packed else 0
+
+    def record(self, key: bytes, size_bytes: int, previous: int) -> None:
+        """Count a change that has replaced the version ``previous``.  A deletion has the size 0."""
+        self._unsaved_bytes += RECORD_COST_BYTES + size_bytes
+        rules = self.table.covering(key)
+        if rules:
+            if self.is_remote:
+                self._note_remote(key, size_bytes)
+            keys = (1 if size_bytes else 0) - (1 if previous else 0)
+            size_bytes -= self.size_of(key, previous)
+            for rule in rules:
+                cursor = rule.cursor
+                if cursor is None or key < cursor:
+                    self._add(rule, key, keys, size_bytes)
+
+    def _note_remote(self, key: bytes, size_bytes: int) -> None:
+        for rule, prefix in self.table.limiting(key):
+            if rule.rate and size_bytes:
+                rule.remote_bytes[prefix] = rule.remote_bytes.get(prefix, 0) + size_bytes
+
+    def count(self, rules: list[Rule], limit: int, batch: WriteBatch) -> Steps[None]:
+        """Count up to ``limit`` more keys for these rules."""
+        for rule in rules:
+            while rule.cursor is not None and limit > 0:
+                limit -= self._count_slice(rule, max(rule.cursor, rule.base), min(limit, RECORDS_PER_STEP))
+                batch.put(_CURSOR_PREFIX + rule.pattern, rule.cursor or b"")
+                self._save(batch)
+                yield None
+
+    def _count_slice(self, rule: Rule, start: bytes, limit: int) -> int:
+        versions, last = self._store.index.slice(start, prefix_end(rule.base), limit)
+        for key, packed in versions:
+            self._add(rule, key, 1, self.size_of(key, packed))
+        rule.cursor = None if last is None else last + b"\0"
+        return max(len(versions), 1)
+
+    def forget(self, rules: list[Rule], batch: WriteBatch) -> Steps[None]:
+        """Drop the usage of these rules.  Those that stay in the table are counted again."""
+        if not (self.is_on and rules):
+            return
+        self._save(batch)
+        for rule in rules:
+            accounts, rule.accounts, rule.cursor = rule.accounts, {}, b""
+            batch.delete(_CURSOR_PREFIX + rule.pattern)
+            for prefixes in slices_of(accounts, ITEMS_PER_STEP):
+                for prefix in prefixes:
+                    batch.delete(_account_key(rule, prefix))
+                yield None
+        if len(rules) == len(self.table.by_pattern):
+            self.is_on = False
+            batch.delete(USAGE_KEY)
+
+    def save_if_due(self, batch: WriteBatch) -> None:
+        """Call this after each entry while ``is_on``."""
+        is_compacted = self._store.writer_compact_revision > self._saved_revision
+        if is_compacted or self._unsaved_bytes > UNSAVED_BYTES:
+            self._save(batch)
+
+    def _add(self, rule: Rule, key: bytes, keys: int, size_bytes: int) -> None:
+        prefix = rule.prefix_of(key)
+        if prefix is None:
+            return
+        account = rule.accounts.get(prefix)
+        if account is None:
+            account = rule.accounts[prefix] = Account(prefix)
+        account.keys += keys
+        account.size_bytes += size_bytes
+        if account.is_saved:
+            account.is_saved = False
+            self._unsaved.append((rule, account))
+
+    def _save(self, batch: WriteBatch) -> None:
+        for rule, account in self._unsaved:
+            account.is_saved = True
+            if account.keys:
+                batch.put(_account_key(rule, account.prefix), _ACCOUNT.pack(account.keys, account.size_bytes))
+            else:
+                batch.delete(_account_key(rule, account.prefix))
+                del rule.accounts[account.prefix]
+        self._unsaved, self._unsaved_bytes = [], 0
+        self._saved_revision, self.is_on = self._store.writer_revision, True
+        batch.put(USAGE_KEY, self._saved_revision.to_bytes(8, "big"))
+
+    def _load(self) -> None:
+        engine, rules = self._store.engine, self.table.by_pattern
+        for key, value in engine.iterate(_CURSOR_PREFIX, prefix_end(_CURSOR_PREFIX)):
+            rules[key[len(_CURSOR_PREFIX) :]].cursor = value or None
+        start = len(_ACCOUNT_PREFIX) + 2
+        for key, value in engine.iterate(_ACCOUNT_PREFIX, prefix_end(_ACCOUNT_PREFIX)):
+            end = start + int.from_bytes(key[start - 2 : start], "big")
+            account = Account(key[end:], *_ACCOUNT.unpack(value))
+            rules[key[start:end]].accounts[account.prefix] = account
+
+    def _add_later_changes(self) -> None:
+        store, start = self._store, revision_key(self._saved_revision + 1, 0)
+        for db_key, outline, whole_bytes in store.engine.outlines(start, REVISIONS_END):
+            if not is_seal_key(db_key):
+                key, packed = key_of_record(outline), parse_key(db_key)
+                size_bytes = 0 if is_tombstone(packed) else len(key) + value_size(outline, whole_bytes)
+                self.record(key, size_bytes, store.index.previous(key, packed))
+
+
+def _account_key(rule: Rule, prefix: bytes) -> bytes:
+    return _ACCOUNT_PREFIX + len(rule.pattern).to_bytes(2, "big") + rule.pattern + prefix

@@ -1,0 +1,160 @@
+"""Decides whether a write fits into the quotas, before it changes anything.
+
+A write is judged by its net effect on each prefix, so whatever adds nothing is always allowed.  Far from a
+limit, ``has_room`` decides without looking at the stored keys.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode.apply.errors import QuotaExceededError
+from kvnode.apply.quotas.kubernetes import is_being_deleted, is_encrypted
+from kvnode.apply.quotas.ledger import Ledger
+from kvnode.apply.quotas.rules import Account, Rule, shown
+from kvnode.base.steps import RECORDS_PER_STEP, Steps
+from kvnode.mvcc.store import Store
+from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
+from kvnode.read.ranges import stop_of
+from kvnode.read.txn import Branch, Op
+from kvnode.storage.keyspace import prefix_end
+
+__all__ = ["Limits"]
+
+#: Updates may exceed the limit of bytes by this share, so that existing keys work on when new ones fail.
+UPDATE_MARGIN_PERCENT: Final = 10
+#: What one update may add to an object that Kubernetes deletes.  A pod's last messages have up to 12 KiB.
+DELETION_MARGIN_BYTES: Final = 16 * 1024
+
+
+class _Growth:
+    """What a write would add to one account."""
+
+    def __init__(self, rule: Rule, prefix: bytes) -> None:
+        self.rule = rule
+        self.account = rule.accounts.get(prefix) or Account(prefix)
+        self.keys = self.size_bytes = 0
+
+    def excess(self) -> str:
+        """Describe the limit that the write would exceed, if any."""
+        rule, account = self.rule, self.account
+        if self.keys > 0 and 0 < rule.max_keys < account.keys + self.keys:
+            return f"{account.keys} keys, its limit is {rule.max_keys}, and the request adds {self.keys}"
+        margin_bytes = 0 if self.keys > 0 else rule.max_bytes * UPDATE_MARGIN_PERCENT // 100
+        used_bytes, added_bytes = account.size_bytes, self.size_bytes
+        if added_bytes > 0 and 0 < rule.max_bytes < used_bytes + added_bytes - margin_bytes:
+            return f"{used_bytes} bytes, its limit is {rule.max_bytes}, and the request adds {added_bytes}"
+        return ""
+
+
+class _Effect:
+    """What the operations of one command leave behind."""
+
+    def __init__(self) -> None:
+        #: The new values.  None keeps the stored one.
+        self.values: dict[bytes, bytes | None] = {}
+        #: The deleted ranges.  A stop of None is no upper bound.
+        self.deleted: list[tuple[bytes, bytes | None]] = []
+
+    def add(self, op: Op) -> None:
+        if isinstance(op, PutRequest):
+            key = op.key
+            keeps_value = op.ignore_value and not any(_is_in(key, each) for each in self.deleted)
+            self.values[key] = None if keeps_value else op.value
+        elif isinstance(op, DeleteRangeRequest):
+            deleted = op.key, stop_of(op.range_end) if op.range_end else op.key + b"\0"
+            self.deleted.append(deleted)
+            self.values = {key: value for key, value in self.values.items() if not _is_in(key, deleted)}
+
+    def deleted_under(self, prefix: bytes) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield the deleted parts of a prefix, without overlaps."""
+        reached, end = prefix, prefix_end(prefix)
+        for start, stop in sorted(self.deleted, key=lambda each: each[0]):
+            until = min(stop, end) if stop and end else stop or end
+            if until is None or max(start, reached) < until:
+                yield max(start, reached), until
+                if until is None:
+                    return
+                reached = until
+
+
+class Limits:
+    """Checks writes against a ledger that ``is_on``."""
+
+    def __init__(self, store: Store, ledger: Ledger) -> None:
+        self._store = store
+        self._ledger = ledger
+
+    def has_room(self, key: bytes, keys: int, size_bytes: int) -> bool:
+        """Whether each prefix of ``key`` can take this many more keys and bytes."""
+        table = self._ledger.table
+        for rule in table.covering(key):
+            prefix = rule.prefix_of(key)
+            if prefix is not None:
+                account = rule.accounts.get(prefix) or Account(prefix)
+                if (
+                    0 < rule.max_keys < account.keys + keys
+                    or 0 < rule.max_bytes < account.size_bytes + size_bytes
+                ) and not table.is_overridden(rule, prefix):
+                    return False
+        return True
+
+    def refusal(self, ops: list[Op]) -> Steps[QuotaExceededError | None]:
+        """Return why these checked operations must be refused, or None."""
+        effect = _Effect()
+        for op in _flattened(ops):
+            effect.add(op)
+            if len(effect.deleted) * len(effect.values) > RECORDS_PER_STEP:
+                yield None
+        for growth in self._growths(effect):
+            if effect.deleted and growth.excess():
+                yield from self._subtract_deletions(growth, effect)
+            if excess := growth.excess():
+                rule, prefix = growth.rule, growth.account.prefix
+                self._store.operations.over_quota["reported" if rule.message.report_only else "refused"] += 1
+                if not rule.message.report_only:
+                    origin = f' (rule "{shown(rule.pattern)}")' if rule.depth else ""
+                    return QuotaExceededError(f'prefix "{shown(prefix)}" has {excess}{origin}')
+        return None
+
+    def _growths(self, effect: _Effect) -> list[_Growth]:
+        """Return what the puts add."""
+        growths: dict[tuple[bytes, bytes], _Growth] = {}
+        for key, value in effect.values.items():
+            if value is None or not (limited := self._ledger.table.limiting(key)):
+                continue
+            previous = self._store.index.latest(key)
+            added_bytes = len(key) + len(value) - self._ledger.size_of(key, previous)
+            is_small_update = previous and 0 < added_bytes <= DELETION_MARGIN_BYTES
+            if is_small_update and (is_encrypted(value) or is_being_deleted(value)):
+                continue
+            for rule, prefix in limited:
+                growth = growths.setdefault((rule.pattern, prefix), _Growth(rule, prefix))
+                growth.keys += 0 if previous else 1
+                growth.size_bytes += added_bytes
+        return list(growths.values())
+
+    def _subtract_deletions(self, growth: _Growth, effect: _Effect) -> Steps[None]:
+        """Stop as soon as the write fits, so that the size of the request bounds the work."""
+        prefix = growth.account.prefix
+        for first, stop in effect.deleted_under(prefix):
+            start: bytes | None = first
+            while start is not None and growth.excess():
+                versions, last = self._store.index.slice(start, stop, RECORDS_PER_STEP)
+                for key, packed in versions:
+                    if key not in effect.values and growth.rule.prefix_of(key) == prefix:
+                        growth.keys -= 1
+                        growth.size_bytes -= self._ledger.size_of(key, packed)
+                start = None if last is None else last + b"\0"
+                yield None
+
+
+def _flattened(ops: list[Op]) -> list[Op]:
+    flat: list[Op] = []
+    for op in ops:
+        flat += _flattened(op.ops) if isinstance(op, Branch) else [op]
+    return flat
+
+
+def _is_in(key: bytes, keys: tuple[bytes, bytes | None]) -> bool:
+    start, stop = keys
+    return start <= key and (stop is None or key < stop)

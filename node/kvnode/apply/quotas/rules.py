@@ -1,0 +1,147 @@
+"""The rules of quotas, and which of them cover a key."""
+
+from bisect import bisect_left, bisect_right
+from typing import Final
+
+from kvnode.apply.errors import InvalidQuotaError
+from kvnode.pb.quota_pb2 import QuotaRule
+from kvnode.storage.keyspace import prefix_end
+
+__all__ = ["MAX_RULES", "Account", "Rule", "RuleTable", "check_rule", "shown"]
+
+#: All rules together must fit into one record and one answer.
+MAX_RULES: Final = 4096
+MAX_PREFIX_BYTES: Final = 256
+#: A longer child is cut, because its prefix is kept in memory and appears in errors and metrics.
+_MAX_CHILD_BYTES: Final = 512
+_EACH_CHILD: Final = b"*/"
+
+
+class Account:
+    """The usage of one prefix under one rule."""
+
+    __slots__ = ("is_saved", "keys", "prefix", "size_bytes")
+
+    def __init__(self, prefix: bytes, keys: int = 0, size_bytes: int = 0) -> None:
+        self.prefix = prefix
+        self.keys = keys
+        self.size_bytes = size_bytes
+        self.is_saved = True
+
+
+class Rule:
+    """A ``QuotaRule`` with its usage.  The limits are copied, because a message's fields are slow to read."""
+
+    def __init__(self, message: QuotaRule) -> None:
+        self.pattern: bytes = message.prefix
+        #: The pattern without its wildcards, and their number.
+        self.base = _base_of(self.pattern)
+        self.depth = self.pattern.count(_EACH_CHILD)
+        self.accounts: dict[bytes, Account] = {}
+        #: Only the keys below this one are counted so far.  None once all are.
+        self.cursor: bytes | None = b""
+        #: Not replicated: by prefix, the bytes written through other members that ``rate`` has yet to pay.
+        self.remote_bytes: dict[bytes, int] = {}
+        self.set_limits(message)
+
+    def set_limits(self, message: QuotaRule) -> None:
+        self.message = message
+        self.max_keys: int = message.max_keys
+        self.max_bytes: int = message.max_bytes
+        self.rate: int = message.max_bytes_per_second
+
+    def prefix_of(self, key: bytes) -> bytes | None:
+        """Return the prefix that a key under ``base`` counts for; None if the key is in no child."""
+        if not self.depth:
+            return self.base
+        end = len(self.base)
+        for _ in range(self.depth):
+            end = key.find(b"/", end) + 1
+            if not end:
+                return None
+        return key[: min(end, _MAX_CHILD_BYTES)]
+
+    def used_ratio(self, account: Account) -> float:
+        of_keys = account.keys / self.max_keys if self.max_keys else 0.0
+        return max(of_keys, account.size_bytes / self.max_bytes if self.max_bytes else 0.0)
+
+
+class RuleTable:
+    """All rules.  Their bases cut the keys into ranges, so that one search finds a key's rules."""
+
+    def __init__(self) -> None:
+        self.by_pattern: dict[bytes, Rule] = {}
+        #: Where each range begins, and its rules.  Empty until the first search after a change.
+        self._starts: list[bytes] = []
+        self._covering: list[list[Rule]] = []
+        #: The range that was found last.  Each put asks twice: before and after it is made.
+        self._start = self._stop = b""
+        self._found: list[Rule] = []
+
+    def add(self, rule: Rule) -> None:
+        self.by_pattern[rule.pattern] = rule
+        self._starts, self._stop = [], b""
+
+    def remove(self, rule: Rule) -> None:
+        del self.by_pattern[rule.pattern]
+        self._starts, self._stop = [], b""
+
+    def in_order(self) -> list[Rule]:
+        return [self.by_pattern[pattern] for pattern in sorted(self.by_pattern)]
+
+    def covering(self, key: bytes) -> list[Rule]:
+        """Return the rules with whose base the key begins, in order."""
+        if not self._start <= key < self._stop:
+            starts = self._starts or self._cut_ranges()
+            at = bisect_right(starts, key)
+            self._start, self._found = starts[at - 1], self._covering[at - 1]
+            self._stop = starts[at] if at < len(starts) else b"\xff"
+        return self._found
+
+    def limiting(self, key: bytes) -> list[tuple[Rule, bytes]]:
+        """Return the rules whose limits hold for a key, each with the prefix that they hold for."""
+        found: list[tuple[Rule, bytes]] = []
+        for rule in self.covering(key):
+            prefix = rule.prefix_of(key)
+            if prefix is not None and not self.is_overridden(rule, prefix):
+                found.append((rule, prefix))
+        return found
+
+    def is_overridden(self, rule: Rule, prefix: bytes) -> bool:
+        """Whether a child has a rule of its own.  A child may be named ``*``, so check the rule's kind."""
+        own = self.by_pattern.get(prefix) if rule.depth else None
+        return own is not None and not own.depth
+
+    def _cut_ranges(self) -> list[bytes]:
+        rules = self.in_order()
+        stops = [prefix_end(rule.base) or b"" for rule in rules]
+        starts = self._starts = sorted({b"", *stops, *[rule.base for rule in rules]})
+        self._covering = [[] for _ in starts]
+        for rule, stop in zip(rules, stops, strict=True):
+            end = bisect_left(starts, stop) if stop else len(starts)
+            for covering in self._covering[bisect_left(starts, rule.base) : end]:
+                covering.append(rule)
+        return starts
+
+
+def check_rule(rule: QuotaRule) -> None:
+    """Raise ``InvalidQuotaError``."""
+    if len(rule.prefix) > MAX_PREFIX_BYTES:
+        raise InvalidQuotaError(f"the prefix has {len(rule.prefix)} bytes, more than {MAX_PREFIX_BYTES}")
+    if b"*" in _base_of(rule.prefix):
+        raise InvalidQuotaError(
+            f'"{shown(rule.prefix)}" may have wildcards only at its end, each with a slash, as in "/apps/*/"'
+        )
+    if min(rule.max_keys, rule.max_bytes, rule.max_bytes_per_second) < 0:
+        raise InvalidQuotaError("a limit can't be negative; 0 means no limit")
+
+
+def shown(prefix: bytes) -> str:
+    """Return a prefix for messages and labels.  Different prefixes give different texts."""
+    return prefix.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")
+
+
+def _base_of(pattern: bytes) -> bytes:
+    while pattern.endswith(_EACH_CHILD):
+        pattern = pattern[: -len(_EACH_CHILD)]
+    return pattern

@@ -1,0 +1,132 @@
+"""Delays the writes to a prefix that exceed its bytes per second.
+
+Each member has a token bucket for each such prefix.  It charges its own clients' writes when they arrive, and
+those of other members once they are applied.  So the rate holds for the whole cluster.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from math import ceil
+from typing import Final
+
+from kvnode.apply.applier import Applier
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.errors import QuotaExceededError
+from kvnode.apply.quotas.kubernetes import is_being_deleted
+from kvnode.apply.quotas.rules import Rule, shown
+from kvnode.apply.updates import read_put
+from kvnode.auth.caller import Caller
+from kvnode.auth.errors import AuthError
+from kvnode.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+
+__all__ = ["WriteRates"]
+
+#: An idle prefix saves up its rate for this long.
+BURST_S: Final = 1.0
+#: Refuse a write that would wait longer.  Many clients give up after 5 s, and would never learn the reason.
+MAX_DELAY_S: Final = 3.0
+
+_Bucket = tuple[Rule, bytes]
+
+
+class WriteRates:
+    """The buckets of one member.  ``applier`` returns its current state machine."""
+
+    def __init__(self, applier: Callable[[], Applier], now_s: Callable[[], float]) -> None:
+        self._applier, self._now_s = applier, now_s
+        #: When each bucket's writes are paid for.  The key includes the rate, so a new rate begins afresh.
+        self._paid_s: dict[tuple[bytes, bytes, int], float] = {}
+
+    def pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
+        """Return for how many seconds a checked write must wait.  Raises ``QuotaExceededError``."""
+        if not self._applier().quotas.has_rates or (request := self._as_txn(kind, payload)) is None:
+            return 0.0
+        costs = self._costs(request)
+        if not costs or not self._is_permitted(request, caller):
+            return 0.0
+        delay_s = max(self._delay_s(rule, prefix, request) for rule, prefix in costs)
+        for (rule, prefix), size_bytes in costs.items():
+            self._charge(rule, prefix, size_bytes)
+        return delay_s
+
+    def settle(self) -> None:
+        """Charge the writes of other members, and forget full buckets.  Call it once in ``BURST_S``."""
+        for rule in self._applier().quotas.table.by_pattern.values():
+            while rule.rate and rule.remote_bytes:
+                self._charge(rule, *rule.remote_bytes.popitem())
+        idle_s = self._now_s() - BURST_S
+        self._paid_s = {bucket: paid_s for bucket, paid_s in self._paid_s.items() if paid_s > idle_s}
+
+    def _delay_s(self, rule: Rule, prefix: bytes, request: TxnRequest) -> float:
+        wait_s = self._charge(rule, prefix, rule.remote_bytes.pop(prefix, 0))
+        if wait_s <= 0:
+            return 0.0
+        counts = self._applier().store.operations.over_quota
+        if rule.message.report_only:
+            counts["reported"] += 1
+            return 0.0
+        if wait_s > MAX_DELAY_S and not all(is_being_deleted(put.value) for put in _puts(request)):
+            counts["refused"] += 1
+            raise QuotaExceededError(
+                f'prefix "{shown(prefix)}" is {ceil(wait_s * rule.rate)} bytes ahead of its limit of'
+                f" {rule.rate} bytes per second; try again in {ceil(wait_s)} s",
+                retry_s=ceil(wait_s),
+            )
+        counts["delayed"] += 1
+        return min(wait_s, MAX_DELAY_S)
+
+    def _charge(self, rule: Rule, prefix: bytes, size_bytes: int) -> float:
+        """Return in how many seconds the bucket's writes are paid for."""
+        bucket, now_s = (rule.pattern, prefix, rule.rate), self._now_s()
+        wait_s = max(self._paid_s.get(bucket, -BURST_S) - now_s, -BURST_S) + size_bytes / rule.rate
+        if rule.message.report_only:  # nothing slows the writes, so the debt would grow without end
+            wait_s = min(wait_s, MAX_DELAY_S)
+        self._paid_s[bucket] = now_s + wait_s
+        return wait_s
+
+    def _as_txn(self, kind: CommandKind, payload: bytes) -> TxnRequest | None:
+        """Return None for a write that certainly has no rate."""
+        if kind is not CommandKind.PUT:
+            return TxnRequest.FromString(payload) if kind is CommandKind.TXN else None
+        key = read_put(payload)[0]
+        if key and not self._buckets(key):
+            return None
+        return TxnRequest(success=[RequestOp(request_put=PutRequest.FromString(payload))])
+
+    def _buckets(self, key: bytes) -> list[_Bucket]:
+        return [bucket for bucket in self._applier().quotas.table.limiting(key) if bucket[0].rate]
+
+    def _costs(self, request: TxnRequest) -> Counter[_Bucket]:
+        """Nobody knows yet which branch will run, so the larger one counts."""
+        branches = Counter[_Bucket](), Counter[_Bucket]()
+        for costs, ops in zip(branches, (request.success, request.failure), strict=True):
+            for op in ops:
+                if op.HasField("request_txn"):
+                    costs.update(self._costs(op.request_txn))
+                elif op.HasField("request_put"):
+                    for bucket in self._buckets(op.request_put.key):
+                        costs[bucket] += self._size_of(op.request_put)
+        return branches[0] | branches[1]
+
+    def _size_of(self, put: PutRequest) -> int:
+        if put.ignore_value:
+            applier = self._applier()
+            return applier.quotas.size_of(put.key, applier.store.index.latest(put.key))
+        return len(put.key) + len(put.value)
+
+    def _is_permitted(self, request: TxnRequest, caller: Caller | None) -> bool:
+        """Other users' writes must not use up a prefix's rate.  They are refused when they are applied."""
+        try:
+            if caller is not None:
+                self._applier().permissions.check_txn(caller, request)
+        except AuthError:
+            return False
+        return True
+
+
+def _puts(request: TxnRequest) -> Iterator[PutRequest]:
+    for op in (*request.success, *request.failure):
+        if op.HasField("request_txn"):
+            yield from _puts(op.request_txn)
+        elif op.HasField("request_put"):
+            yield op.request_put

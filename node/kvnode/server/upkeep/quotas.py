@@ -1,0 +1,90 @@
+"""The background work for the quotas of prefixes."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.quotas.report import fullest
+from kvnode.apply.quotas.rules import shown
+from kvnode.auth.caller import MEMBER
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.pb.quota_pb2 import QuotaUsage
+from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.state import State
+from kvnode.server.upkeep.quota_rates import BURST_S, WriteRates
+
+__all__ = ["Quotas"]
+
+LOOK_S: Final = 1.0
+#: One command counts this many keys, for which other writes wait a few milliseconds.
+SLICE_KEYS = 500
+_MAX_SLICE_KEYS: Final = 20_000
+#: Metrics name this many prefixes.
+SHOWN_PREFIXES: Final = 20
+#: Finding them looks at this many prefixes a second on average.
+_PREFIXES_PER_S: Final = 2000
+#: Older writes don't count against a rate: this member is only catching up with them.
+_RECENT_MS: Final = 5000
+_WARN_EVERY_S: Final = 60.0
+
+log = logging.getLogger(__name__)
+
+
+class Quotas:
+    """One member's jobs for quotas.  ``now_ms`` returns the cluster's time."""
+
+    def __init__(self, consensus: Consensus, state: State, now_ms: Callable[[], int]) -> None:
+        self._consensus, self._state, self._now_ms = consensus, state, now_ms
+        self._loop = asyncio.get_running_loop()
+        self.rates = WriteRates(lambda: state.applier, self._loop.time)
+        self.fullest: Sequence[QuotaUsage] = ()
+        self._warned_s: dict[bytes, float] = {}
+
+    async def count_keys(self) -> None:
+        """As leader, have all members count the keys of new rules."""
+        operations = self._state.applier.store.operations
+        while True:
+            await asyncio.sleep(LOOK_S)
+            puts = operations.puts
+            while self._has_to_count():
+                # More than clients have added meanwhile, or the count might never reach the last key.
+                limit, puts = min(SLICE_KEYS + operations.puts - puts, _MAX_SLICE_KEYS), operations.puts
+                await self._consensus.propose_and_wait(CommandKind.QUOTA_COUNT, b"%d" % limit, MEMBER)
+
+    def _has_to_count(self) -> bool:
+        applier = self._state.applier
+        may_count = applier.features.allows(CommandKind.QUOTA_COUNT) and not applier.following.is_filling
+        return self._consensus.node.is_leader and may_count and bool(applier.quotas.uncounted)
+
+    async def settle_rates(self) -> None:
+        while True:
+            self._state.applier.quotas.recent_ms = self._now_ms() - _RECENT_MS
+            await asyncio.sleep(BURST_S)
+            self.rates.settle()
+
+    async def watch_usage(self) -> None:
+        """Keep ``fullest`` up to date for the metrics, and log the prefixes that are full."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            table = self._state.applier.quotas.table
+            if table.by_pattern or self.fullest:
+                found = await this_scheduler().run(fullest(table, SHOWN_PREFIXES), Priority.UPKEEP)
+                self.fullest = found.usages
+                self._warn()
+                await asyncio.sleep(found.count / _PREFIXES_PER_S)
+
+    def _warn(self) -> None:
+        now_s = self._loop.time()
+        self._warned_s = {key: at_s for key, at_s in self._warned_s.items() if at_s > now_s - _WARN_EVERY_S}
+        for usage in self.fullest:
+            if usage.used_ratio >= 0.9 and usage.prefix not in self._warned_s:
+                self._warned_s[usage.prefix] = now_s
+                log.warning(
+                    "prefix %r uses %d %% of its quota, with %d keys and %d bytes; see `kvctl quota usage`",
+                    shown(usage.prefix),
+                    100 * usage.used_ratio,
+                    usage.used_keys,
+                    usage.used_bytes,
+                )

@@ -1,0 +1,272 @@
+"""Quotas for prefixes in one state machine."""
+
+import random
+
+import pytest
+from kvnode.apply.backup_view import BackupView
+from kvnode.apply.changes import Change, Kind, encode_records
+from kvnode.apply.commands import CommandKind
+from kvnode.apply.errors import InvalidQuotaError, MalformedCommandError, QuotaExceededError
+from kvnode.apply.following import FollowingError
+from kvnode.apply.levels import HISTORY_LEVEL, LevelTooLowError, encode_level
+from kvnode.apply.quotas.commands import FIRST_KEYS
+from kvnode.apply.quotas.kubernetes import is_being_deleted
+from kvnode.apply.quotas.ledger import RULES_KEY
+from kvnode.apply.quotas.limits import DELETION_MARGIN_BYTES
+from kvnode.auth.caller import Caller
+from kvnode.mvcc.records import encode_record, length_prefixed, parse_record, value_size
+from kvnode.pb import rpc_pb2 as rpc
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvnode.pb.history_records_pb2 import LeaderStamp
+from kvnode.pb.quota_pb2 import QuotaDeleteRequest, QuotaRule, QuotaRules, QuotaSetRequest
+from kvnode.server.upkeep.quota_rates import MAX_DELAY_S, WriteRates
+from kvnode.storage.keyspace import REVISION_PREFIX, revision_key
+from kvtest.members.memory_engine import MemoryEngine
+from kvtest.members.state_machine import StateMachine, command
+from kvtest.sim.recount import recount, usage_of
+
+DELETED_JSON = b'{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z"}}'
+
+
+class Machine(StateMachine):
+    def __init__(self, level: int = HISTORY_LEVEL) -> None:
+        super().__init__()
+        self.raise_level(level)
+
+    def raise_level(self, level: int = HISTORY_LEVEL) -> None:
+        self.raw(CommandKind.FEATURE_LEVEL, encode_level(level, [self.member_id]))
+
+    def limit(self, prefix: bytes, **limits: int) -> None:
+        request = QuotaSetRequest(rule=QuotaRule(prefix=prefix, **limits))
+        self.raw(CommandKind.QUOTA_SET, request.SerializeToString())
+
+    def follow(self, step: int, attempt: int = 1, **fields: object) -> None:
+        self.raw(CommandKind.FOLLOW, FollowRequest(step=step, attempt=attempt, **fields).SerializeToString())
+
+    def usage(self, pattern: bytes) -> dict[bytes, tuple[int, int]]:
+        return usage_of(self.applier.quotas.table.by_pattern[pattern])
+
+    def values(self) -> dict[bytes, bytes]:
+        store = self.applier.store
+        versions = store.index.versions_at(b"", None, self.revision)
+        return {key: parse_record(store.scanned_record(packed)).value for key, packed in versions}
+
+
+def txn(*requests: object) -> rpc.TxnRequest:
+    names = {rpc.PutRequest: "put", rpc.DeleteRangeRequest: "delete_range", rpc.TxnRequest: "txn"}
+    return rpc.TxnRequest(success=[{f"request_{names[type(each)]}": each} for each in requests])
+
+
+def put(key: bytes, size: int = 1, **fields: object) -> rpc.PutRequest:
+    return rpc.PutRequest(key=key, value=b"x" * size, **fields)
+
+
+def kubernetes_object(metadata: bytes, rest: bytes = b"") -> bytes:
+    return b"k8s\0\x0a\x02v1\x12" + length_prefixed(b"\x0a" + length_prefixed(metadata) + rest)
+
+
+def any_write(rng: random.Random, depth: int = 0) -> object:
+    key, other = (bytes(rng.choices(b"ab//\xff", k=rng.randint(1, 3))) for _ in range(2))
+    choice = rng.random()
+    if choice < 0.4 - 0.15 * depth:
+        return txn(*(any_write(rng, depth + 1) for _ in range(rng.randint(1, 4))))
+    if choice > 0.85:
+        return rpc.DeleteRangeRequest(key=key, range_end=rng.choice([b"", b"", b"\0", other]))
+    return put(key, 0, ignore_value=True) if choice > 0.8 else put(key, rng.choice([0, 1, 20, 60, 130]))
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_exactly_those_writes_are_refused_whose_result_would_exceed_a_limit(seed: int) -> None:
+    rng, machine = random.Random(seed), Machine()
+    patterns = rng.sample([b"", b"a", b"a/", b"*/", b"*/*/", b"/*/", b"a*/", b"\xff"], 4)
+    limits = {pattern: (rng.randint(2, 6), rng.randint(100, 300)) for pattern in patterns}
+    for pattern, (max_keys, max_bytes) in limits.items():
+        machine.limit(pattern, max_keys=max_keys, max_bytes=max_bytes)
+    for _ in range(200):
+        request, before, unlimited = any_write(rng), machine.values(), StateMachine()
+        unlimited.batch(*(rpc.PutRequest(key=key, value=value) for key, value in before.items()), request)
+        after, exceeds = Machine.values(unlimited), False
+        for pattern, (max_keys, max_bytes) in limits.items():
+            old = recount(pattern, before)
+            assert machine.usage(pattern) == old
+            for prefix, (keys, size) in recount(pattern, after).items():
+                old_keys, old_size = old.get(prefix, (0, 0))
+                allowed = max_bytes if keys > old_keys else max_bytes * 11 // 10
+                if prefix == pattern or prefix not in limits:
+                    exceeds |= keys > max(old_keys, max_keys) or size > max(old_size, allowed)
+        assert isinstance(machine.batch(request)[0], QuotaExceededError) == exceeds, request
+        assert machine.values() == (before if exceeds else after)
+        if rng.random() < 0.05 and machine.revision > machine.applier.store.compact_revision:
+            machine.compact(machine.revision)
+        if rng.random() < 0.1:
+            machine.reopen()
+
+
+def test_the_error_names_prefix_usage_and_limit_and_other_prefixes_go_on() -> None:
+    machine = Machine()
+    machine.limit(b"/r/*/", max_keys=1)
+    machine.put(b"/r/*/1")  # a child with this name doesn't escape the rule
+    with pytest.raises(
+        QuotaExceededError, match=r'"/r/\*/" has 1 keys, its limit is 1, and the request adds 1'
+    ):
+        machine.do(txn(put(b"/r/b/1"), put(b"/r/*/2")))
+    machine.put(b"/r/b/2")
+    assert list(machine.values()) == [b"/r/*/1", b"/r/b/2"]
+    assert not machine.applier.alarms
+
+
+def test_a_rule_that_only_reports_refuses_nothing() -> None:
+    machine = Machine()
+    machine.limit(b"a", max_keys=1, report_only=True)
+    machine.batch(put(b"a1"), put(b"a2"), txn(put(b"a3")))
+    assert machine.usage(b"a") == {b"a": (3, 9)}
+    assert machine.applier.store.operations.over_quota["reported"] == 2
+
+
+@pytest.mark.parametrize(
+    "marked",
+    [
+        DELETED_JSON,
+        b"\xd9\xd9\xf7\xa1\x51deletionTimestamp",
+        b"k8s:enc:aesgcm:v1:key:...",
+        kubernetes_object(b"\x0a\x01n\x38\x81\x01\x4a\x02\x08\x01"),
+        kubernetes_object(b"\x0a\x01n", b"\x0a\x10DisruptionTarget"),
+    ],
+)
+def test_far_over_the_limit_only_an_object_that_is_being_deleted_may_grow(marked: bytes) -> None:
+    machine = Machine()
+    machine.put(b"a", b"value")
+    machine.limit(b"", max_bytes=1)
+    too_large = marked + bytes(DELETION_MARGIN_BYTES)
+    for key, value in ((b"a", kubernetes_object(b"\x0a\x02\x4a\x01")), (b"new", marked), (b"a", too_large)):
+        with pytest.raises(QuotaExceededError):
+            machine.put(key, value)
+    machine.put(b"a", marked)
+    machine.put(b"a", b"smaller")
+    machine.delete(b"a")
+    assert machine.usage(b"") == {}
+
+
+def test_a_truncated_object_is_not_being_deleted() -> None:
+    whole = kubernetes_object(b"\x0a\x80\x01" + bytes(128) + b"\x4a\x02\x08\x01")
+    assert [size for size in range(len(whole) + 1) if is_being_deleted(whole[:size])] == [len(whole)]
+
+
+@pytest.mark.parametrize("size", [0, 1, 127, 128, 16383, 16384, 16385, 2**21 - 1, 2**21])
+def test_the_size_of_a_value_is_known_with_and_without_it(size: int) -> None:
+    whole, outline = (encode_record(b"k" * 200, 2, 2**40, 3, value, -7) for value in (bytes(size), b""))
+    assert value_size(whole, len(whole)) == value_size(outline, len(whole)) == size
+
+
+def test_a_large_prefix_is_counted_in_slices_between_other_writes() -> None:
+    machine = Machine()
+    machine.do(txn(*(put(b"a/%04d" % number) for number in range(FIRST_KEYS + 500))))
+    machine.limit(b"a/", max_keys=10)
+    assert machine.usage(b"a/")[b"a/"][0] == FIRST_KEYS
+    with pytest.raises(QuotaExceededError):
+        machine.put(b"a/z")
+    machine.delete(b"a/0900", b"a/1100")
+    while machine.applier.quotas.uncounted:
+        machine.reopen()
+        machine.raw(CommandKind.QUOTA_COUNT, b"150")
+    assert machine.usage(b"a/") == recount(b"a/", machine.values())
+
+
+def test_puts_write_no_meta_records_and_a_deleted_rule_leaves_no_usage() -> None:
+    machine = Machine()
+    machine.put(b"a/1")
+    machine.limit(b"*/")
+    before = dict(machine.engine.iterate(None, REVISION_PREFIX))
+    machine.put(b"b/1")
+    assert dict(machine.engine.iterate(None, REVISION_PREFIX)) == before
+    assert machine.raw(CommandKind.QUOTA_DELETE, QuotaDeleteRequest(prefix=b"*/").SerializeToString()).deleted
+    assert [key for key in machine.dump() if b"quota" in key] == [RULES_KEY]
+
+
+def test_the_rules_of_a_backup_change_nothing_below_their_feature_level() -> None:
+    machine = Machine()
+    machine.limit(b"a", max_keys=1)
+    machine.put(b"a1")
+    records, machine.engine = list(BackupView(machine.engine).iterate()), MemoryEngine()
+    machine.engine.load(records)
+    machine.reopen()
+    machine.put(b"a2")
+    machine.compact(machine.revision)
+    with pytest.raises(LevelTooLowError):
+        machine.raw(CommandKind.QUOTA_COUNT, b"9")
+    assert [key for key in machine.dump() if b"quota" in key] == [RULES_KEY]
+    machine.raise_level()
+    machine.raw(CommandKind.QUOTA_COUNT, b"9")
+    assert machine.usage(b"a") == {b"a": (2, 6)}
+
+
+def test_a_standby_takes_the_rules_of_its_source_and_counts_again_after_a_fill() -> None:
+    machine, rules = Machine(1), QuotaRules(rules=[QuotaRule(prefix=b"a", max_keys=1)], version=1)
+    change = Change(Kind.QUOTAS, 1, 0, rules.SerializeToString()).encode()
+    machine.follow(FollowRequest.ATTACH, 0, attach=FollowState(attempt=1, follower=1, source_id=1))
+    machine.follow(FollowRequest.END_FILL, revision=1)
+    with pytest.raises(MalformedCommandError):
+        machine.follow(FollowRequest.CHANGES, data=change)
+    machine.raise_level()
+    machine.follow(FollowRequest.CHANGES, data=change)
+    with pytest.raises(FollowingError):
+        machine.limit(b"b")
+    for main in (2, 3):
+        record = encode_record(b"a%d" % main, main, main, 1, b"v", 0)
+        machine.follow(FollowRequest.FILL, data=encode_records({revision_key(main, 0): record}))
+        machine.follow(FollowRequest.END_FILL, revision=main)
+        machine.raw(CommandKind.QUOTA_COUNT, b"9")
+    assert machine.usage(b"a") == {b"a": (2, 6)}
+
+
+@pytest.mark.parametrize(("prefix", "max_keys"), [(b"/a/*", 1), (b"/*/b/", 1), (b"a" * 257, 1), (b"a", -1)])
+def test_a_bad_rule_is_refused(prefix: bytes, max_keys: int) -> None:
+    with pytest.raises(InvalidQuotaError):
+        Machine().limit(prefix, max_keys=max_keys)
+
+
+class Paced(Machine):
+    """Each child may write 100 bytes a second."""
+
+    def __init__(self, **more: int) -> None:
+        super().__init__()
+        self.now_s = 100.0
+        self.limit(b"*/", max_bytes_per_second=100, **more)
+        self.rates = WriteRates(lambda: self.applier, lambda: self.now_s)
+
+    def pace(self, request: object, caller: Caller | None = None) -> float:
+        return self.rates.pace(*command(request), caller)
+
+
+def test_writes_over_a_rate_wait_and_are_then_refused_but_deletions_are_not() -> None:
+    machine = Paced()
+    assert [machine.pace(put(b"a/1", 97)) for _ in range(5)] == [0, 0, 1, 2, 3]
+    with pytest.raises(QuotaExceededError, match="100 bytes per second; try again in 4 s"):
+        machine.pace(txn(put(b"b/1", 900), txn(put(b"a/1"))))
+    assert machine.pace(put(b"b/1")) == machine.pace(txn(rpc.DeleteRangeRequest(key=b"a/1"))) == 0
+    assert machine.pace(rpc.PutRequest(key=b"a/1", value=DELETED_JSON)) == MAX_DELAY_S
+    machine.now_s += 5
+    assert machine.pace(put(b"a/1")) == 0
+
+
+def test_a_rate_that_only_reports_delays_nothing() -> None:
+    machine = Paced(report_only=True)
+    assert [machine.pace(put(b"a/1", 900)) for _ in range(3)] == [0, 0, 0]
+    assert machine.applier.store.operations.over_quota["reported"] == 2
+
+
+@pytest.mark.parametrize(("recent_ms", "is_own", "delay_s"), [(1, False, 2), (9, False, 0), (1, True, 0)])
+def test_recent_writes_of_other_members_count_for_a_rate(recent_ms: int, is_own: bool, delay_s: int) -> None:
+    machine = Paced()
+    machine.raw(CommandKind.STAMP, LeaderStamp(time_ms=5, term_id=1, history_id=1).SerializeToString())
+    machine.applier.quotas.recent_ms, machine.applier.is_local = recent_ms, lambda _: is_own
+    machine.batch(put(b"a/1", 297))
+    assert machine.pace(put(b"a/1")) == delay_s
+
+
+def test_a_user_without_permission_uses_up_no_rate() -> None:
+    machine = Paced()
+    machine.batch(*(rpc.AuthUserAddRequest(name=name) for name in ("root", "other")))
+    machine.batch(rpc.AuthUserGrantRoleRequest(user="root", role="root"), rpc.AuthEnableRequest())
+    callers = [Caller(name, machine.applier.auth.revision) for name in ("other", "other", "root", "root")]
+    assert [machine.pace(put(b"a/1", 297), caller) for caller in callers] == [0, 0, 0, 2]
