@@ -2,7 +2,8 @@
 
     with Client("127.0.0.1:2379") as kv:
         kv.put("greeting", "hello")
-        print(kv.get("greeting").text)
+        if record := kv.get("greeting"):
+            print(record.text)
 
 `kvclient.aio` has a client for asyncio, which also covers more of etcd's API.  `Election`, `Mirror`,
 `Mutex`, `Session`, `WatchBatch` and `Watcher` belong to that client.

@@ -24,6 +24,7 @@ from kvclient.keys import KeyRange, Keys, as_bytes, as_value, key_range
 from kvclient.lease import HasLease, LeaseCalls
 from kvclient.maintenance import MaintenanceCalls
 from kvclient.methods import Method
+from kvclient.quotas import QuotaCalls
 from kvclient.records import KeyValue, Record
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens
@@ -92,6 +93,7 @@ class Client:
         self.lease = LeaseCalls(self._connections)
         self.auth = AuthCalls(self._connections)
         self.cluster = ClusterCalls(self._connections)
+        self.quotas = QuotaCalls(self._connections)
         self.history = HistoryCalls(self._connections)
         self.maintenance = MaintenanceCalls(self._connections)
 

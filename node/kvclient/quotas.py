@@ -30,11 +30,13 @@ class QuotaCalls:
         max_bytes: int = 0,
         max_bytes_per_second: int = 0,
         report_only: bool = False,
+        owner: str = "",
         timeout_s: float | None = None,
     ) -> None:
         """Add a rule, or replace the one with this prefix.  A limit of 0 means none.
 
         If ``prefix`` ends with ``*/``, each child gets these limits, unless it has a rule of its own.
+        A program can name itself as the ``owner``, to recognize its rules later.
         """
         rule = pb.QuotaRule(
             prefix=as_bytes(prefix, "prefix"),
@@ -42,6 +44,7 @@ class QuotaCalls:
             max_bytes=_checked("max_bytes", max_bytes),
             max_bytes_per_second=_checked("max_bytes_per_second", max_bytes_per_second),
             report_only=report_only,
+            owner=owner,
         )
         await self._call("Set", pb.QuotaSetRequest(rule=rule), pb.QuotaSetResponse, timeout_s)
 

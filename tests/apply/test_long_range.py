@@ -11,13 +11,14 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read import range_read
 from kvnode.read.range_read import RangeRead
 from kvnode.read.txn import TxnRead
+from kvtest.effort import effort
 from kvtest.members.reading import encode_range, execute_read_txn
 from kvtest.members.state_machine import StateMachine
 
 KEYS = [b"k%03d" % number for number in range(60)]
 
 
-@pytest.fixture(params=range(4))
+@pytest.fixture(params=range(effort(10)))
 def chance(request):
     return random.Random(request.param)
 

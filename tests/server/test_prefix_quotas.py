@@ -1,12 +1,13 @@
 """Quotas for prefixes on real members, through the client."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
-from kvclient import QuotaExceededError, prefix
+from kvclient import Credentials, QuotaExceededError, prefix
 from kvclient.aio import Client
-from kvclient.quotas import QuotaCalls
 from kvclient.txn import op_put
+from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, wait_until
 
 
@@ -15,7 +16,7 @@ def wait_for_metric(cluster: ClusterProcesses, line: str) -> None:
 
 
 async def usage(client: Client) -> dict[bytes, tuple[int, int]]:
-    found = await QuotaCalls(client._connections).usage()
+    found = await client.quotas.usage()
     assert not found.is_counting
     return {each.prefix: (each.used_keys, each.used_bytes) for each in found.usages}
 
@@ -26,7 +27,7 @@ async def test_a_rule_counts_existing_keys_and_survives_a_kill(tmp_path: Path) -
             for start in range(0, 2000, 100):
                 await client.txn([], [op_put(f"a/{start + number:04}", "v") for number in range(100)])
             await client.put("b/large", bytes(20_000))
-            await QuotaCalls(client._connections).set("*/", max_keys=2000)
+            await client.quotas.set("*/", max_keys=2000)
             wait_for_metric(cluster, "kvnode_prefix_quota_rules_counting 0")
             wait_for_metric(cluster, 'kvnode_prefix_quota_used_ratio{mode="enforce",prefix="a/",rule="*/"} 1')
             await client.put("b/large", bytes(50_000))
@@ -41,3 +42,27 @@ async def test_a_rule_counts_existing_keys_and_survives_a_kill(tmp_path: Path) -
             await client.delete(prefix("a/"))
             await client.put("a/more", "v")
             assert await usage(client) == {b"a/": (1, 7), b"b/": (1, 50_007)}
+
+
+async def test_a_user_is_held_to_its_rate_and_sees_only_its_own_usage(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
+        for command in (
+            "quota set */ --max-keys=4 --max-bytes-per-second=1",
+            "put hidden/1 v",
+            "user add root:pw",
+            "user add app:pw",
+            "role add app",
+            "role grant-permission app readwrite app/ --prefix",
+            "user grant-role app app",
+            "auth enable",
+        ):
+            assert (await asyncio.to_thread(call_kvctl, cluster.endpoints, *command.split())).code == 0
+        async with Client(cluster.endpoints, credentials=Credentials("app", "pw"), timeout_s=60) as client:
+            await client.put("app/1", bytes(10_000))
+            with pytest.raises(QuotaExceededError, match="1 bytes per second") as refused:
+                await client.put("app/2", "v")
+            assert refused.value.retry_s > 9000
+            assert await usage(client) == {b"app/": (1, 10_005)}
+            assert (await client.delete("app/1")).deleted
+        wait_for_metric(cluster, 'kvnode_prefix_quota_used_ratio{mode="enforce"} 0.25')
+        assert "hidden/" not in cluster[0].http_get("/metrics")[1]

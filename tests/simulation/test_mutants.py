@@ -53,7 +53,7 @@ def test_a_schedule_can_be_written_as_one_line() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(0)
 def test_a_failed_run_can_be_shortened_and_repeated() -> None:
-    mutant = BY_NAME["read-before-applied"]
+    mutant = BY_NAME["progress-ahead"]
     plan = PLANS[mutant.plan]
     with mutated(mutant):
         failure = attempt(plan, 0, schedule_of(0, plan))

@@ -16,6 +16,7 @@ from kvclient.keys import prefix
 from kvclient.lock import Mutex
 from kvclient.maintenance import MaintenanceCalls
 from kvclient.mirror import Mirror
+from kvclient.quotas import QuotaCalls
 from kvclient.records import Record
 from kvclient.session import DEFAULT_TTL_S, Session
 from kvclient.tenure import OnLost
@@ -47,6 +48,7 @@ class Client(client.Client):
     auth = object.__new__(AuthCalls)
     cluster = object.__new__(ClusterCalls)
     history = object.__new__(HistoryCalls)
+    quotas = object.__new__(QuotaCalls)
     lease: Leases = object.__new__(Leases)
     maintenance = object.__new__(MaintenanceCalls)
 

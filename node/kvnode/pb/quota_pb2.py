@@ -25,35 +25,35 @@ _sym_db = _symbol_database.Default()
 from kvnode.pb import rpc_pb2 as kvnode_dot_pb_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvnode/pb/quota.proto\x12\tkvcluster\x1a\x13kvnode/pb/rpc.proto\"s\n\tQuotaRule\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x10\n\x08max_keys\x18\x02 \x01(\x03\x12\x11\n\tmax_bytes\x18\x03 \x01(\x03\x12\x1c\n\x14max_bytes_per_second\x18\x04 \x01(\x03\x12\x13\n\x0breport_only\x18\x05 \x01(\x08\"e\n\nQuotaRules\x12#\n\x05rules\x18\x01 \x03(\x0b\x32\x14.kvcluster.QuotaRule\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x0f\n\x07time_ms\x18\x04 \x01(\x03\"\x90\x01\n\nQuotaUsage\x12\"\n\x04rule\x18\x01 \x01(\x0b\x32\x14.kvcluster.QuotaRule\x12\x0e\n\x06prefix\x18\x02 \x01(\x0c\x12\x11\n\tused_keys\x18\x03 \x01(\x03\x12\x12\n\nused_bytes\x18\x04 \x01(\x03\x12\x13\n\x0bis_counting\x18\x05 \x01(\x08\x12\x12\n\nused_ratio\x18\x06 \x01(\x01\"5\n\x0fQuotaSetRequest\x12\"\n\x04rule\x18\x01 \x01(\x0b\x32\x14.kvcluster.QuotaRule\"@\n\x10QuotaSetResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\"$\n\x12QuotaDeleteRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\"T\n\x13QuotaDeleteResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x08\"\x12\n\x10QuotaListRequest\"h\n\x11QuotaListResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12%\n\x06quotas\x18\x02 \x01(\x0b\x32\x15.kvcluster.QuotaRules\"2\n\x11QuotaUsageRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\r\n\x05limit\x18\x02 \x01(\x03\"\x8d\x01\n\x12QuotaUsageResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12%\n\x06usages\x18\x02 \x03(\x0b\x32\x15.kvcluster.QuotaUsage\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\x12\x13\n\x0bis_counting\x18\x04 \x01(\x08\x32\x9a\x02\n\x06Quotas\x12>\n\x03Set\x12\x1a.kvcluster.QuotaSetRequest\x1a\x1b.kvcluster.QuotaSetResponse\x12G\n\x06\x44\x65lete\x12\x1d.kvcluster.QuotaDeleteRequest\x1a\x1e.kvcluster.QuotaDeleteResponse\x12\x41\n\x04List\x12\x1b.kvcluster.QuotaListRequest\x1a\x1c.kvcluster.QuotaListResponse\x12\x44\n\x05Usage\x12\x1c.kvcluster.QuotaUsageRequest\x1a\x1d.kvcluster.QuotaUsageResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvnode/pb/quota.proto\x12\tkvcluster\x1a\x13kvnode/pb/rpc.proto\"\x82\x01\n\tQuotaRule\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x10\n\x08max_keys\x18\x02 \x01(\x03\x12\x11\n\tmax_bytes\x18\x03 \x01(\x03\x12\x1c\n\x14max_bytes_per_second\x18\x04 \x01(\x03\x12\x13\n\x0breport_only\x18\x05 \x01(\x08\x12\r\n\x05owner\x18\x06 \x01(\t\"e\n\nQuotaRules\x12#\n\x05rules\x18\x01 \x03(\x0b\x32\x14.kvcluster.QuotaRule\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x0f\n\x07time_ms\x18\x04 \x01(\x03\"\x90\x01\n\nQuotaUsage\x12\"\n\x04rule\x18\x01 \x01(\x0b\x32\x14.kvcluster.QuotaRule\x12\x0e\n\x06prefix\x18\x02 \x01(\x0c\x12\x11\n\tused_keys\x18\x03 \x01(\x03\x12\x12\n\nused_bytes\x18\x04 \x01(\x03\x12\x13\n\x0bis_counting\x18\x05 \x01(\x08\x12\x12\n\nused_ratio\x18\x06 \x01(\x01\"5\n\x0fQuotaSetRequest\x12\"\n\x04rule\x18\x01 \x01(\x0b\x32\x14.kvcluster.QuotaRule\"@\n\x10QuotaSetResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\"$\n\x12QuotaDeleteRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\"T\n\x13QuotaDeleteResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x08\"\x12\n\x10QuotaListRequest\"h\n\x11QuotaListResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12%\n\x06quotas\x18\x02 \x01(\x0b\x32\x15.kvcluster.QuotaRules\"2\n\x11QuotaUsageRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\r\n\x05limit\x18\x02 \x01(\x03\"\x8d\x01\n\x12QuotaUsageResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12%\n\x06usages\x18\x02 \x03(\x0b\x32\x15.kvcluster.QuotaUsage\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\x12\x13\n\x0bis_counting\x18\x04 \x01(\x08\x32\x9a\x02\n\x06Quotas\x12>\n\x03Set\x12\x1a.kvcluster.QuotaSetRequest\x1a\x1b.kvcluster.QuotaSetResponse\x12G\n\x06\x44\x65lete\x12\x1d.kvcluster.QuotaDeleteRequest\x1a\x1e.kvcluster.QuotaDeleteResponse\x12\x41\n\x04List\x12\x1b.kvcluster.QuotaListRequest\x1a\x1c.kvcluster.QuotaListResponse\x12\x44\n\x05Usage\x12\x1c.kvcluster.QuotaUsageRequest\x1a\x1d.kvcluster.QuotaUsageResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvnode.pb.quota_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_QUOTARULE']._serialized_start=57
-  _globals['_QUOTARULE']._serialized_end=172
-  _globals['_QUOTARULES']._serialized_start=174
-  _globals['_QUOTARULES']._serialized_end=275
-  _globals['_QUOTAUSAGE']._serialized_start=278
-  _globals['_QUOTAUSAGE']._serialized_end=422
-  _globals['_QUOTASETREQUEST']._serialized_start=424
-  _globals['_QUOTASETREQUEST']._serialized_end=477
-  _globals['_QUOTASETRESPONSE']._serialized_start=479
-  _globals['_QUOTASETRESPONSE']._serialized_end=543
-  _globals['_QUOTADELETEREQUEST']._serialized_start=545
-  _globals['_QUOTADELETEREQUEST']._serialized_end=581
-  _globals['_QUOTADELETERESPONSE']._serialized_start=583
-  _globals['_QUOTADELETERESPONSE']._serialized_end=667
-  _globals['_QUOTALISTREQUEST']._serialized_start=669
-  _globals['_QUOTALISTREQUEST']._serialized_end=687
-  _globals['_QUOTALISTRESPONSE']._serialized_start=689
-  _globals['_QUOTALISTRESPONSE']._serialized_end=793
-  _globals['_QUOTAUSAGEREQUEST']._serialized_start=795
-  _globals['_QUOTAUSAGEREQUEST']._serialized_end=845
-  _globals['_QUOTAUSAGERESPONSE']._serialized_start=848
-  _globals['_QUOTAUSAGERESPONSE']._serialized_end=989
-  _globals['_QUOTAS']._serialized_start=992
-  _globals['_QUOTAS']._serialized_end=1274
+  _globals['_QUOTARULE']._serialized_start=58
+  _globals['_QUOTARULE']._serialized_end=188
+  _globals['_QUOTARULES']._serialized_start=190
+  _globals['_QUOTARULES']._serialized_end=291
+  _globals['_QUOTAUSAGE']._serialized_start=294
+  _globals['_QUOTAUSAGE']._serialized_end=438
+  _globals['_QUOTASETREQUEST']._serialized_start=440
+  _globals['_QUOTASETREQUEST']._serialized_end=493
+  _globals['_QUOTASETRESPONSE']._serialized_start=495
+  _globals['_QUOTASETRESPONSE']._serialized_end=559
+  _globals['_QUOTADELETEREQUEST']._serialized_start=561
+  _globals['_QUOTADELETEREQUEST']._serialized_end=597
+  _globals['_QUOTADELETERESPONSE']._serialized_start=599
+  _globals['_QUOTADELETERESPONSE']._serialized_end=683
+  _globals['_QUOTALISTREQUEST']._serialized_start=685
+  _globals['_QUOTALISTREQUEST']._serialized_end=703
+  _globals['_QUOTALISTRESPONSE']._serialized_start=705
+  _globals['_QUOTALISTRESPONSE']._serialized_end=809
+  _globals['_QUOTAUSAGEREQUEST']._serialized_start=811
+  _globals['_QUOTAUSAGEREQUEST']._serialized_end=861
+  _globals['_QUOTAUSAGERESPONSE']._serialized_start=864
+  _globals['_QUOTAUSAGERESPONSE']._serialized_end=1005
+  _globals['_QUOTAS']._serialized_start=1008
+  _globals['_QUOTAS']._serialized_end=1290
 # @@protoc_insertion_point(module_scope)

@@ -30,6 +30,7 @@ class QuotaRule(_message.Message):
     MAX_BYTES_FIELD_NUMBER: _builtins.int
     MAX_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
     REPORT_ONLY_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
     prefix: _builtins.bytes
     """If it ends with "*/", each child has these limits, unless it has a rule of its own.  "*/*/" means each
     grandchild.  Empty for all keys.
@@ -40,6 +41,8 @@ class QuotaRule(_message.Message):
     max_bytes_per_second: _builtins.int
     report_only: _builtins.bool
     """Refuse and delay nothing."""
+    owner: _builtins.str
+    """The program that manages the rule, such as the operator.  Empty if a person does."""
     def __init__(
         self,
         *,
@@ -48,10 +51,11 @@ class QuotaRule(_message.Message):
         max_bytes: _builtins.int = ...,
         max_bytes_per_second: _builtins.int = ...,
         report_only: _builtins.bool = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_bytes", b"max_bytes", "max_bytes_per_second", b"max_bytes_per_second", "max_keys", b"max_keys", "prefix", b"prefix", "report_only", b"report_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_bytes", b"max_bytes", "max_bytes_per_second", b"max_bytes_per_second", "max_keys", b"max_keys", "owner", b"owner", "prefix", b"prefix", "report_only", b"report_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -43,7 +43,7 @@ class _Size(click.ParamType[int]):
 
 @quota.command("set")
 @click.argument("prefix")
-@click.option("--max-keys", type=click.IntRange(min=0), metavar="COUNT", help="Limit the number of keys.")
+@click.option("--max-keys", type=click.IntRange(0, 10**12), metavar="COUNT", help="Limit the number of keys.")
 @click.option("--max-bytes", type=_Size(), help="Limit the size of the keys and their current values.")
 @click.option("--max-bytes-per-second", type=_Size(), help="Delay writes that exceed this rate.")
 @click.option("--report-only/--enforce", default=None, help="Whether to only report what exceeds a limit.")
@@ -56,10 +56,11 @@ def set_rule(prefix: str, **options: Any) -> None:
     is_json = _is_json()
 
     async def change(client: Client) -> QuotaUsageResponse:
-        rules = {rule.prefix: rule for rule in (await client.quotas.list()).rules}
-        old = rules.get(as_bytes(prefix), QuotaRule())
+        old = await _rule_for(client, prefix)
         limits = {name: getattr(old, name) if value is None else value for name, value in options.items()}
         await client.quotas.set(prefix, **limits)
+        if old.owner:
+            _warn(f"{old.owner} no longer manages this rule; delete it to hand it back")
         if (found := await client.quotas.usage(prefix, limit=_SHOWN)).is_counting:
             say("The rule is set.  The cluster is counting the keys, and goes on if you press Ctrl-C.")
         while found.is_counting:
@@ -73,8 +74,7 @@ def set_rule(prefix: str, **options: Any) -> None:
     _print_usage(found, is_json=is_json)
     for usage in found.usages:
         if usage.used_ratio >= 1 and not usage.rule.report_only:
-            text = f'Warning: "{as_text(usage.prefix)}" is already full, and takes no new keys'
-            click.echo(for_stderr(text), err=True)
+            _warn(f'"{as_text(usage.prefix)}" is already full, and takes no new keys')
 
 
 @quota.command("delete")
@@ -82,8 +82,15 @@ def set_rule(prefix: str, **options: Any) -> None:
 def delete_rule(prefix: str) -> None:
     """Delete the rule for PREFIX.  The keys stay."""
     is_json = _is_json()
-    if not session().run(lambda client: client.quotas.delete(prefix)):
-        raise CommandFailedError(f'there is no rule for "{prefix}"; see `kvctl quota list`')
+
+    async def delete(client: Client) -> None:
+        old = await _rule_for(client, prefix)
+        if not await client.quotas.delete(prefix):
+            raise CommandFailedError(f'there is no rule for "{prefix}"; see `kvctl quota list`')
+        if old.owner:
+            _warn(f"{old.owner} manages this rule, and will set it again")
+
+    session().run(delete)
     write_line(json.dumps({"deleted": prefix}) if is_json else f'Quota for "{prefix}" deleted')
 
 
@@ -95,7 +102,8 @@ def list_rules() -> None:
     if is_json:
         write_line(json.dumps({"rules": [_fields(rule) for rule in rules]}))
     else:
-        _print_table(("RULE", *_LIMIT_COLUMNS), [(_name(rule.prefix), *_limits(rule)) for rule in rules])
+        rows = [(_name(rule.prefix), *_limits(rule), rule.owner) for rule in rules]
+        _print_table(("RULE", *_LIMIT_COLUMNS, "OWNER"), rows)
 
 
 @quota.command("usage")
@@ -105,6 +113,15 @@ def show_usage(prefix: str, limit: int) -> None:
     """Show the prefixes with a quota, the fullest first: all, or those under PREFIX."""
     is_json = _is_json()
     _print_usage(session().run(lambda client: client.quotas.usage(prefix, limit=limit)), is_json=is_json)
+
+
+async def _rule_for(client: Client, prefix: str) -> QuotaRule:
+    rules = (await client.quotas.list()).rules
+    return next((rule for rule in rules if rule.prefix == as_bytes(prefix)), QuotaRule())
+
+
+def _warn(text: str) -> None:
+    click.echo(for_stderr(f"Warning: {text}"), err=True)
 
 
 def _is_json() -> bool:

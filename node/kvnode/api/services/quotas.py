@@ -23,7 +23,7 @@ from kvnode.storage.keyspace import prefix_end
 
 __all__ = ["QuotaService"]
 
-#: With the longest prefixes, an answer with this many has 4 MB.
+#: More than there can be rules.  Such an answer has at most 6 MB.
 MAX_USAGES: Final = 5000
 _PATH: Final = "/kvcluster.Quotas/"
 
@@ -34,6 +34,7 @@ class QuotaService:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
         self._member = gate.member
+        gate.admission.pace = self._pace
 
     def methods(self) -> Sequence[Method]:
         unary = self._gate.unary
@@ -72,6 +73,10 @@ class QuotaService:
             response: pb.QuotaUsageResponse = done.value
             return response
         return await this_scheduler().run(steps, Priority.CLIENT)
+
+    def _pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
+        member = self._member
+        return member.quotas.rates.pace(kind, payload, caller) if member.applier.quotas.has_rates else 0.0
 
     def _is_wanted(self, asked: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
         if asked != rule.pattern and not prefix.startswith(asked):

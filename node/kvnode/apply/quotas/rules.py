@@ -12,6 +12,8 @@ __all__ = ["MAX_RULES", "Account", "Rule", "RuleTable", "check_rule", "shown"]
 #: All rules together must fit into one record and one answer.
 MAX_RULES: Final = 4096
 MAX_PREFIX_BYTES: Final = 256
+#: Enough for the kind and the name of a Kubernetes object.
+_MAX_OWNER_BYTES: Final = 300
 #: A longer child is cut, because its prefix is kept in memory and appears in errors and metrics.
 _MAX_CHILD_BYTES: Final = 512
 _EACH_CHILD: Final = b"*/"
@@ -132,6 +134,8 @@ def check_rule(rule: QuotaRule) -> None:
         raise InvalidQuotaError(
             f'"{shown(rule.prefix)}" may have wildcards only at its end, each with a slash, as in "/apps/*/"'
         )
+    if len(rule.owner.encode()) > _MAX_OWNER_BYTES:
+        raise InvalidQuotaError(f"the owner has more than {_MAX_OWNER_BYTES} bytes")
     if min(rule.max_keys, rule.max_bytes, rule.max_bytes_per_second) < 0:
         raise InvalidQuotaError("a limit can't be negative; 0 means no limit")
 

@@ -39,7 +39,8 @@ class WriteRates:
 
     def pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
         """Return for how many seconds a checked write must wait.  Raises ``QuotaExceededError``."""
-        if not self._applier().quotas.has_rates or (request := self._as_txn(kind, payload)) is None:
+        # A standby passes writes on to its source, which delays them.
+        if self._applier().following.is_on or (request := self._as_txn(kind, payload)) is None:
             return 0.0
         costs = self._costs(request)
         if not costs or not self._is_permitted(request, caller):
