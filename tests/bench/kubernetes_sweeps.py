@@ -141,8 +141,13 @@ async def lists(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[M
                 figures = {name: await _median_s(read, 7) * 1e3 for name, read in reads.items()}
                 order = random.Random(6).sample(range(count), count)
                 await closed_loop([client], KV + "Put", put_shuffled, clients=16, total=count, timeout_s=3600)
-                for name in reads:
-                    figures[f"shuffled_{name}"] = await _median_s(reads[name], 7) * 1e3
+                # Later lists find the places of the values in memory.
+                figures["shuffled_first_stream_ms"] = await _median_s(reads["stream_ms"], 1) * 1e3
+                for name, read in reads.items():
+                    before_s = cluster.cpu_s()
+                    figures[f"shuffled_{name}"] = await _median_s(read, 7) * 1e3
+                    key_s = (cluster.cpu_s() - before_s) / 7 / count
+                    figures[f"shuffled_{name.removesuffix('ms')}cpu_us_per_key"] = key_s * 1e6
                 yield count, figures
 
 

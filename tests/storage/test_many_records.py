@@ -85,13 +85,25 @@ def test_nothing_is_sought_if_the_last_record_is_gone(engine: LevelDbEngine) -> 
     assert not engine._values.located
 
 
-def test_few_records_stay_located(engine: LevelDbEngine) -> None:
-    engine.locate(KEYS)
-    engine.get_many(KEYS, NO_LIMIT, len(KEYS))
-    assert not engine._values.located
+def test_later_lists_find_what_an_earlier_one_has_looked_up(engine: LevelDbEngine) -> None:
+    large = [key for key in KEYS if len(engine.get(key) or b"") > LARGE_BYTES]
+    for key in KEYS:
+        engine.get_many([key], NO_LIMIT, 1)
+    assert engine.count_located(KEYS) == len(large)
+    with closing(engine.snapshot()) as older:
+        batch = engine.batch()
+        batch.delete_record(large[0], 2, *engine.outline(large[0]))
+        engine.write(batch)
+        assert all(older.get_many(large, NO_LIMIT, len(large)))
+    assert sorted(engine._values.located) == large[1:]
+
+
+def test_the_oldest_located_records_make_room(engine: LevelDbEngine) -> None:
     engine._values.located.update((b"%d" % number, b"") for number in range(40_000))
     engine.locate(KEYS)
-    assert set(engine._values.located) < set(KEYS)
+    assert len(engine._values.located) <= 40_000
+    assert engine.count_located(KEYS)
+    assert (engine.count_located([b"0"]), engine.count_located([b"39999"])) == (0, 1)
 
 
 def test_a_damaged_value_among_its_neighbours_is_reported(engine: LevelDbEngine) -> None:

@@ -19,7 +19,7 @@ from kvnode.mvcc.records import (
 )
 from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of, keys_of
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.wire import EVENTS, encode_repeated
+from kvnode.mvcc.wire import EVENTS, encode_repeated, repeated_size
 from kvnode.storage.engine import Engine
 from kvnode.storage.values import LARGE_BYTES
 
@@ -34,6 +34,8 @@ LOCATED_RECORDS = 32_768
 #: A step of ``locate`` sorts or looks up this many records.
 _STEP_SORTED: Final = 4096
 _STEP_LOCATED: Final = 512
+#: ``locate`` does nothing if this share of the records is located already.
+_LOCATED_SHARE: Final = 0.75
 #: Records are scattered if their revisions are further apart than this on average.
 _NEAR_REVISIONS: Final = 6
 
@@ -47,10 +49,14 @@ def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
     """Find the large values that a list will need, in order of revision.
 
     Few keys in a row are scattered over the database, but many thousands lie close enough for a scan.
+    After an earlier list, it is faster to look up only the few that have changed since.
     """
+    sample = list(versions[:: len(versions) // STEP_RECORDS + 1])
+    if engine.count_located(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
+        return
     ordered = array("q")
     for at in range(0, len(versions), _STEP_SORTED):
-        ordered.extend(sorted(versions[at : at + _STEP_SORTED]))
+        ordered.fromlist(sorted(versions[at : at + _STEP_SORTED]))
         yield None
     ordered = array("q", sorted(ordered))  # only merges the runs
     for at in range(0, len(ordered), _STEP_LOCATED):
@@ -135,7 +141,9 @@ class StoredPairs:
             end = min(first + LOCATED_RECORDS, len(self.versions))
             for at in range(first, end, STEP_RECORDS):
                 sizes = records.sizes(self.versions[at : min(at + STEP_RECORDS, end)])
-                self._size_bytes += sum(map(_field_bytes, sizes))
+                if not all(sizes):
+                    raise CompactedError
+                self._size_bytes += repeated_size(sizes)
                 yield None
 
     def _locate(self, records: Records, first: int) -> Steps[None]:

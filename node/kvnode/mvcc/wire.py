@@ -16,6 +16,7 @@ __all__ = [
     "encode_header",
     "encode_repeated",
     "range_op_prefix",
+    "repeated_size",
     "stream_prefix",
 ]
 
@@ -40,6 +41,11 @@ def encode_repeated(tag: bytes, messages: list[bytes]) -> bytes:
         parts.append(varint(len(message)))
         parts.append(message)
     return b"".join(parts)
+
+
+def repeated_size(sizes: list[int]) -> int:
+    """Return the size of a repeated field with a one-byte tag, whose messages have these sizes."""
+    return sum(1 + len(varint(size)) + size for size in sizes)
 
 
 def encode_ending(has_more: bool, count: int) -> bytes:

@@ -227,7 +227,7 @@ class RangeRead:
             if at:
                 self._step_bytes = 0
                 yield None
-            yield from self._add([(b"", packed) for packed in numbers[at : at + STEP_KEYS]])
+            yield from self._add([], numbers[at : at + STEP_KEYS])
 
     def _add_sorted(self, rows: Iterator[_Row]) -> Steps[None]:
         while len(self.stored.versions) < self._pairs and self.size_bytes <= self._room_bytes:
@@ -235,14 +235,14 @@ class RangeRead:
                 yield None
             yield from self._add([row[1] for row in islice(rows, STEP_KEYS)])
 
-    def _add(self, versions: list[KeyVersion]) -> Steps[None]:
-        """Add pairs to the response."""
-        numbers = list(map(itemgetter(1), versions))
+    def _add(self, versions: list[KeyVersion], found: list[int] | None = None) -> Steps[None]:
+        """Add pairs to the response.  ``found`` replaces ``versions`` if the keys are unknown."""
+        numbers = found or list(map(itemgetter(1), versions))
         at = 0
-        while at < len(versions) and self.size_bytes <= self._room_bytes:
+        while at < len(numbers) and self.size_bytes <= self._room_bytes:
             if self._must_pause(self.expected_bytes):
                 yield self._batches.prefetch
-            store, end = self.view.check(), len(versions)
+            store, end = self.view.check(), len(numbers)
             if not self.is_on_disk:
                 if self.request.keys_only:
                     records = [_without_value(store, key, packed) for key, packed in versions]
@@ -255,8 +255,8 @@ class RangeRead:
                 self.size_bytes += len(self.fields[-1])
                 self._step_bytes += len(self.fields[-1])
             if end > at:
-                self.stored.versions.extend(numbers[at:end])
-                self.last_key = versions[end - 1][0]
+                self.stored.versions.fromlist(numbers[at:end])
+                self.last_key = versions[end - 1][0] if versions else b""
             at = end
 
     def _sorted(self, versions: list[KeyVersion]) -> Steps[list[_Row]]:

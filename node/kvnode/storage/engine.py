@@ -161,9 +161,12 @@ class Engine(RevisionsView, Protocol):
     def locate(self, keys: list[bytes]) -> None:
         """Look up where the large values of these sorted revisions are, if that is faster now than later.
 
-        This serves ``sizes`` and the next ``get_many`` of each key, also those of snapshots.  A closed
+        This serves ``sizes`` and ``get_many``, also those of snapshots and of later lists.  A closed
         engine does nothing, because the list may go on in the one that has replaced it.
         """
+
+    def count_located(self, keys: list[bytes]) -> int:
+        """Return how many of these revisions need no look-up, because a list has read them before."""
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         """Return a call that reads the large values of the first keys into the kernel's cache.

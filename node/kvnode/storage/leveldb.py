@@ -102,9 +102,6 @@ STATE_OPTIONS: Final = LevelDbOptions(
 _PREFETCH_RECORDS: Final = 64
 #: Scanning this many bytes of a table takes less time than a ``get``.
 _SCANNED_BYTES: Final = 1000
-#: ``locate`` keeps at most this many references, of at most this size.  With usual keys, they take 10 MiB.
-_LOCATED_RECORDS: Final = 40_000
-_LOCATED_RECORD_BYTES: Final = 300
 #: Values that one write moves from a nearly empty file into LevelDB.
 _MOVED_VALUES: Final = 16
 
@@ -129,6 +126,7 @@ class LevelDbBatch:
         "deleted_from",
         "garbage_bytes",
         "raw",
+        "released",
     )
 
     def __init__(self, raw: Any, values: ValueFiles) -> None:
@@ -139,6 +137,8 @@ class LevelDbBatch:
         self.begin_entry = values.begin_entry
         #: The files with values whose references this batch deletes.
         self.deleted_from: set[ValueFile] = set()
+        #: The keys of these references.
+        self.released: list[bytes] = []
         #: The size of the records that this batch deletes, by bucket; see ``garbage``.
         self.garbage_bytes: dict[int, int] = {}
         self._count = 0
@@ -165,6 +165,7 @@ class LevelDbBatch:
 
     def release_value(self, key: bytes, size: int) -> None:
         """Note that the record of ``key`` no longer refers to its value in a file."""
+        self.released.append(key)
         file = self._values.file_of(key)
         if file is not None:
             self.deleted_from.add(file)
@@ -261,6 +262,7 @@ class LevelDbEngine(LevelDbView):
                 self._failure = text_of(error)
                 raise storage_error(self.path, error) from error
         if batch.deleted_from or batch.garbage_bytes:
+            self._values.forget_located(batch.released)
             self._garbage_bytes.update(batch.garbage_bytes)
             self._deleted_at = self._values.note_deletions(batch.deleted_from)
         if self.on_write is not None:
@@ -337,13 +339,13 @@ class LevelDbEngine(LevelDbView):
         room_bytes = len(keys) * _SCANNED_BYTES
         if self._db.approximate_size(keys[0], keys[-1]) > room_bytes:
             return
-        located, records = self._values.located, [b""] * len(keys)
-        if len(located) + len(keys) > _LOCATED_RECORDS:
-            located.clear()  # of lists that were given up, or of too many at once
+        records = [b""] * len(keys)
         self._add_neighbours(keys, records, room_bytes, True)
-        for key, record in zip(keys, records, strict=True):
-            if is_reference(key, record) and len(record) <= _LOCATED_RECORD_BYTES:
-                located[key] = record
+        for at in range(len(keys)):
+            self._values.keep_located(keys[at], records[at])
+
+    def count_located(self, keys: list[bytes]) -> int:
+        return sum(map(self._values.located.__contains__, keys))
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         with self._in_use:

@@ -11,7 +11,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
 from typing import Any, Final, NoReturn
 
 if sys.version_info >= (3, 12):
@@ -125,14 +125,15 @@ class LevelDbView:
             return self._get_many(keys, room_bytes, blocking_reads)
 
     def _get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
-        located = self._located()
-        records = [located.pop(key, b"") for key in keys] if located else [b""] * len(keys)
+        records = self._located(keys)
         self._add_neighbours(keys, records, room_bytes)
         references: list[int] = []
         for at in range(len(keys)):
             key, record = keys[at], records[at]
             if not record:
                 record = records[at] = self._stored(key) or b""
+                if self._reading is None:  # a snapshot also has deleted records
+                    self._values.keep_located(key, record)
             if is_reference(key, record):
                 references.append(at)
                 room_bytes -= whole_size(record)
@@ -150,8 +151,7 @@ class LevelDbView:
 
     def sizes(self, keys: list[bytes]) -> list[int]:
         """See ``RevisionsView``."""
-        located = self._located()
-        records = [located.get(key, b"") for key in keys]
+        records = self._located(keys)
         sizes: list[int] = []
         with self._in_use:
             self._add_neighbours(keys, records, _PORTION_BYTES)
@@ -160,9 +160,9 @@ class LevelDbView:
                 sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
 
-    def _located(self) -> dict[bytes, bytes]:
-        """Return what ``locate`` has found.  A closed snapshot gets nothing, so that its reads fail."""
-        return self._values.located
+    def _located(self, keys: list[bytes]) -> list[bytes]:
+        """Return the known references, or ``b""``.  A closed snapshot gets none, so that its reads fail."""
+        return list(map(self._values.located.get, keys, repeat(b"")))
 
     def _add_neighbours(
         self, keys: list[bytes], records: list[bytes], room_bytes: int, is_dense: bool = False
@@ -334,8 +334,8 @@ class LevelDbSnapshot(LevelDbView):
         with self._in_use:
             return super().get(key)
 
-    def _located(self) -> dict[bytes, bytes]:
-        return {} if self._snapshot is None else super()._located()
+    def _located(self, keys: list[bytes]) -> list[bytes]:
+        return [b""] * len(keys) if self._snapshot is None else super()._located(keys)
 
     def references(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records in a range that refer to a value elsewhere."""

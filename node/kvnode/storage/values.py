@@ -81,6 +81,11 @@ _PLACE_AT: Final = 25
 _REVISION_KEY_BYTES: Final = 17
 #: One system call reads neighbouring values up to about this size, which fits into the processor's cache.
 _RUN_BYTES: Final = 64 << 10
+#: At most this many references stay located, of at most this size.  With usual keys, they take 10 MiB.
+_LOCATED_RECORDS: Final = 40_000
+_LOCATED_RECORD_BYTES: Final = 300
+#: So many are forgotten together, because it takes long to find the oldest after many deletions.
+_FORGOTTEN_RECORDS: Final = 1000
 #: To find a value in its entry, search for its first bytes.  Give up after this many wrong places.
 _PROBE_BYTES: Final = 32
 _MAX_TRIES: Final = 8
@@ -170,7 +175,7 @@ class ValueFiles:
         #: The files in order, and the key of each one's first reference.
         self._order: list[ValueFile] = []
         self._first_keys: list[bytes] = []
-        #: References by key that a list will soon need; see ``Engine.locate``.  None of them is deleted.
+        #: References by key that lists have looked up, oldest first.  None of them is deleted.
         self.located: dict[bytes, bytes] = {}
         self._has_unsynced = False
         #: Numbers the readings and deletions, to tell which came first.
@@ -240,6 +245,17 @@ class ValueFiles:
         if file is None:
             raise StorageCorruptError(self._directory, f"segment {number} is missing")
         return file.path
+
+    def keep_located(self, key: bytes, record: bytes) -> None:
+        """Remember a current record for all lists, if it is a reference."""
+        if len(record) <= _LOCATED_RECORD_BYTES and is_reference(key, record):
+            if len(self.located) >= _LOCATED_RECORDS:
+                self.forget_located(list(itertools.islice(self.located, _FORGOTTEN_RECORDS)))
+            self.located[key] = record
+
+    def forget_located(self, keys: list[bytes]) -> None:
+        for key in keys:
+            self.located.pop(key, None)
 
     def plan_prefetch(self, references: list[bytes]) -> Step:
         """Return a call that reads these values into the kernel's cache, up to ``_PREFETCH_BYTES``."""
@@ -400,7 +416,6 @@ class ValueFiles:
         number = next(self._numbers)
         for file in files:
             file.is_checked, file.deleted_at = False, number
-            self.located.clear()
         return number
 
     def take_unchecked(self) -> list[ValueFile]:
@@ -518,9 +533,8 @@ class ValueReader:
         Return the positions of the values that are damaged, not cached, or in a file that is not open yet.
         """
         left: list[int] = []
-        descriptors: dict[int, int] = {}
-        buffer = memoryview(b"")
-        end = 0
+        buffer = data = memoryview(b"")
+        end, open_number, descriptor = 0, -1, -1
         while end < len(references):
             first, record = end, records[references[end]]
             number, start = _number_in(record), _offset_in(record)
@@ -535,20 +549,21 @@ class ValueReader:
                 end += 1
             if stop - start > len(buffer):
                 buffer = memoryview(bytearray(stop - start))
-            descriptor, data = descriptors.get(number), buffer[: stop - start]
-            if descriptor is None and number in self._open and self._can_avoid_waiting:
-                descriptor = descriptors[number] = self._open[number].fileno()
-            if descriptor is None or not self._fill(descriptor, data, start):
+            if stop - start != len(data):
+                data = buffer[: stop - start]
+            if number != open_number:
+                open_number, descriptor = number, self._open[number].fileno() if number in self._open else -1
+            if descriptor < 0 or not self._can_avoid_waiting or not self._fill(descriptor, data, start):
                 left += references[first:end]
                 continue
             for each in range(first, end):
                 position = references[each]
                 record = records[position]
                 offset = _offset_in(record) - start
-                value = (data if end - first == 1 else data[offset : offset + _size_in(record)]).tobytes()
+                value = data if end - first == 1 else data[offset : offset + _size_in(record)]
                 if _crc32c(value) == _uint32(record, _CRC_AT):
                     at = _REFERENCE_BYTES + _uint32(record, _PLACE_AT)
-                    records[position] = b"%b%b%b" % (record[_REFERENCE_BYTES:at], value, record[at:])
+                    records[position] = b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
                 else:
                     left.append(position)
         return left

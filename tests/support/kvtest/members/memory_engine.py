@@ -240,6 +240,9 @@ class MemoryEngine(_View):
     def locate(self, keys: list[bytes]) -> None:
         """Do nothing, because no value is outside its record."""
 
+    def count_located(self, keys: list[bytes]) -> int:
+        return 0
+
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
 
