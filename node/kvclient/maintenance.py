@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from grpc import aio
-from kvnode.pb import rpc_pb2
+from kvnode.pb import load_pb2, rpc_pb2
 from kvnode.status import StatusCode
 
 from kvclient import methods
@@ -75,6 +75,13 @@ class MaintenanceCalls:
         return await self._connections.unary(
             methods.STATUS, rpc_pb2.StatusRequest(), timeout_s=timeout_s, endpoint=endpoint
         )
+
+    async def load(
+        self, endpoint: str | None = None, *, limit: int = 100, timeout_s: float | None = None
+    ) -> load_pb2.TopResponse:
+        """Return the clients and prefixes that load this member most.  This needs kvcluster 0.3.0."""
+        request = load_pb2.TopRequest(limit=limit)
+        return await self._connections.unary(methods.LOAD, request, timeout_s=timeout_s, endpoint=endpoint)
 
     async def hash_kv(
         self, endpoint: str | None = None, *, revision: int = 0, timeout_s: float | None = None

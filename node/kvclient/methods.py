@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
-from kvnode.pb import history_pb2, readers_pb2, rpc_pb2
+from kvnode.pb import history_pb2, load_pb2, readers_pb2, rpc_pb2
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
@@ -77,6 +77,12 @@ HASH_KV = _method("Maintenance", "HashKV", rpc_pb2.HashKVRequest, rpc_pb2.HashKV
 SNAPSHOT = _method("Maintenance", "Snapshot", rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse, is_read=True)
 MOVE_LEADER = _method("Maintenance", "MoveLeader", rpc_pb2.MoveLeaderRequest, rpc_pb2.MoveLeaderResponse)
 DOWNGRADE = _method("Maintenance", "Downgrade", rpc_pb2.DowngradeRequest, rpc_pb2.DowngradeResponse)
+LOAD: Method[load_pb2.TopRequest, load_pb2.TopResponse] = Method(
+    "/kvcluster.Load/Top",
+    load_pb2.TopRequest.SerializeToString,
+    load_pb2.TopResponse.FromString,
+    is_read=True,
+)
 
 HISTORY_STATUS = _history_method(
     "Status", history_pb2.HistoryStatusRequest, history_pb2.HistoryStatusResponse

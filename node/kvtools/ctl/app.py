@@ -355,6 +355,7 @@ _COMMANDS: Final = {
     "status": ("status:status", "Show at a glance whether the cluster is healthy."),
     "snapshot": ("snapshot:snapshot", "Save, check and restore snapshots."),
     "state": ("dump:state", "Print the state in a member's data directory."),
+    "top": ("top:top", "Show who loads the cluster, and what grows."),
     "txn": ("txn:txn", "Run a transaction: compare, then run one of two lists of requests."),
     "ui": ("ui:ui", "Serve a console for the browser."),
     "user": ("user:user", "Manage users, their passwords and roles."),

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvoperator.model import names
+from kvoperator.model import names, readers
 from kvoperator.plugin.kubectl import Kubectl
 
 __all__ = ["Forwards"]
@@ -201,6 +201,10 @@ class Forwards:
                 forward.close()
 
     def _of_target(self, target: str) -> _Forward | None:
+        host = target.rpartition(":")[0]
+        reader = readers.reader_ordinal(self._cluster, host.partition(".")[0])
+        if reader is not None and host == readers.reader_host(self._cluster, self._namespace, reader):
+            return self._of_pod(readers.reader_name(self._cluster, reader))
         ordinal = names.ordinal_of_url(self._cluster, self._namespace, f"//{target}")
         # A short name such as demo-0 may be a host near the user, for example the destination of a mirror.
         if ordinal is None or f".{self._namespace}.svc" not in target:

@@ -1,0 +1,35 @@
+"""Who loads the cluster, and how full its quotas are."""
+
+import asyncio
+from dataclasses import asdict
+from typing import Final
+
+from kvclient.keys import as_bytes
+
+from kvtools.console.messages import Answers, RefusedError, to_wire
+from kvtools.console.store import Store
+from kvtools.load.report import ORDERS
+from kvtools.load.survey import survey
+from kvtools.load.view import lines_of, tables_of
+
+__all__ = ["load"]
+
+_EVERY_S: Final = 2.0
+_MAX_ROWS: Final = 100
+
+
+async def load(store: Store, limit: int = 10, order: str = "cost") -> Answers:
+    """Answer with the sentences and tables of `kvctl top`, until the page stops the call."""
+    if order not in ORDERS or not 1 <= limit <= _MAX_ROWS:
+        raise RefusedError(f"limit must be from 1 to {_MAX_ROWS}, and order one of {', '.join(ORDERS)}")
+    while True:
+        report = await survey(store.client, limit, order)
+        tables = [asdict(one) for one in tables_of(report)]
+        for row in (row for table in tables for row in table["rows"]):
+            row["prefix"] = to_wire(as_bytes(row["prefix"]))
+        yield {
+            "lines": [asdict(one) for one in lines_of(report)],
+            "tables": tables,
+            "has_no_quotas": not (report.quotas or report.error or report.quota_error),
+        }
+        await asyncio.sleep(_EVERY_S)

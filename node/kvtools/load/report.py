@@ -1,0 +1,222 @@
+"""Adds up the members' answers.  These classes' fields are the JSON of `kvctl top`."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from kvclient.keys import as_text
+from kvnode.pb.load_pb2 import GrowthRow, LoadRow, TopResponse, Trend
+from kvnode.pb.quota_pb2 import QuotaUsage
+
+__all__ = [
+    "GROWTH_S",
+    "ORDERS",
+    "Growth",
+    "Load",
+    "Member",
+    "Quota",
+    "Report",
+    "Space",
+    "add_up",
+    "quota_of",
+]
+
+#: A member that has run for less has an incomplete period of growth, which includes its catching up.
+GROWTH_S: Final = 30
+#: The fields whose sum sorts the rows.
+ORDERS: Final = {
+    "cost": ("cores",),
+    "reads": ("reads_per_s",),
+    "writes": ("writes_per_s",),
+    "bytes": ("received_bytes_per_s", "sent_bytes_per_s"),
+    "watches": ("watches",),
+    "refused": ("refused_per_s",),
+}
+
+Kind = Literal["user", "host", "prefix", "rest"]
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    name: str
+    state: Literal["counted", "silent", "unsupported"]
+    error: str = ""
+    #: For how long it has counted, up to ten minutes.
+    period_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Load:
+    """What one client or prefix asks of all members."""
+
+    kind: Kind
+    name: str
+    cores: float
+    reads_per_s: float
+    writes_per_s: float
+    other_requests_per_s: float
+    refused_per_s: float
+    received_bytes_per_s: float
+    sent_bytes_per_s: float
+    events_per_s: float
+    watches: int
+    latency_ms: float | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Growth:
+    kind: Kind
+    name: str
+    written_bytes_per_s: float
+    #: Created minus deleted.
+    keys_per_s: float
+    keys: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Forecast:
+    period_s: float
+    bytes_per_s: float
+    full_in_s: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """Of the member with the least room, because that one stops all writes."""
+
+    used_bytes: int
+    quota_bytes: int
+    recent: Forecast
+    lasting: Forecast
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Quota:
+    prefix: str
+    rule: str
+    used_ratio: float
+    used_keys: int
+    used_bytes: int
+    max_keys: int
+    max_bytes: int
+    max_bytes_per_second: int
+    report_only: bool
+
+
+@dataclass(slots=True, kw_only=True)
+class Report:
+    members: list[Member] = field(default_factory=list)
+    #: Why there are no figures at all.
+    error: str = ""
+    space: Space | None = None
+    clients: list[Load] = field(default_factory=list)
+    prefixes: list[Load] = field(default_factory=list)
+    growth: list[Growth] = field(default_factory=list)
+    #: The prefix that gains the most keys.  Another may get more bytes, which a compaction frees again.
+    most_new_keys: Growth | None = None
+    quotas: list[Quota] = field(default_factory=list)
+    quota_count: int = 0
+    is_counting_quotas: bool = False
+    quota_error: str = ""
+
+    @property
+    def is_complete(self) -> bool:
+        return not (self.error or self.quota_error) and all(one.state == "counted" for one in self.members)
+
+
+def add_up(answers: Sequence[TopResponse], limit: int, order: str = "cost") -> Report:
+    """``answers`` has one answer of each member, and at least one."""
+    # All members apply the same changes, unless they are cut off or have just started.
+    witness = max(
+        answers,
+        key=lambda one: (one.header.raft_term, one.lasting.period_ms >= GROWTH_S * 1000, one.header.revision),
+    )
+    named = [row for row in witness.growth if not row.is_rest]
+    rest = named[limit:] + [row for row in witness.growth if row.is_rest]
+    growth = [_growth("prefix", [row], witness.growth_ms) for row in named]
+    gaining = [one for one in growth if one.keys_per_s > 0]
+    return Report(
+        space=_space(answers, witness),
+        clients=_heaviest(((row, one.usage_ms) for one in answers for row in one.clients), limit, order),
+        prefixes=_heaviest(((row, one.usage_ms) for one in answers for row in one.prefixes), limit, order),
+        growth=growth[:limit] + ([_growth("rest", rest, witness.growth_ms)] if rest else []),
+        most_new_keys=max(gaining, key=lambda one: one.keys_per_s, default=None),
+    )
+
+
+def quota_of(usage: QuotaUsage) -> Quota:
+    return Quota(
+        prefix=as_text(usage.prefix),
+        rule=as_text(usage.rule.prefix),
+        used_ratio=usage.used_ratio,
+        used_keys=usage.used_keys,
+        used_bytes=usage.used_bytes,
+        max_keys=usage.rule.max_keys,
+        max_bytes=usage.rule.max_bytes,
+        max_bytes_per_second=usage.rule.max_bytes_per_second,
+        report_only=usage.rule.report_only,
+    )
+
+
+def _rate(count: int, period_ms: int) -> float:
+    """One request in a member's first millisecond is not a thousand a second."""
+    return count * 1000 / max(period_ms, 1000)
+
+
+def _heaviest(rows: Iterable[tuple[LoadRow, int]], limit: int, order: str) -> list[Load]:
+    groups: defaultdict[tuple[Kind, str], list[tuple[LoadRow, int]]] = defaultdict(list)
+    for row, period_ms in rows:
+        kind: Kind = "rest" if row.is_rest else "user" if row.user else "host" if row.host else "prefix"
+        groups[kind, row.user or row.host or as_text(row.prefix)].append((row, period_ms))
+    rest = groups.pop(("rest", ""), [])
+    loads = sorted(
+        (_load(kind, name, group) for (kind, name), group in groups.items()),
+        key=lambda one: (-sum(getattr(one, name) for name in ORDERS[order]), -one.watches, one.name),
+    )
+    rest += (row for one in loads[limit:] for row in groups[one.kind, one.name])
+    return loads[:limit] + ([_load("rest", "", rest)] if rest else [])
+
+
+def _load(kind: Kind, name: str, rows: Sequence[tuple[LoadRow, int]]) -> Load:
+    def rate(counter: str) -> float:
+        return sum(_rate(getattr(row, counter), period_ms) for row, period_ms in rows)
+
+    timed = rate("reads") + rate("writes")
+    return Load(
+        kind=kind,
+        name=name,
+        cores=rate("cost_us") / 1e6,
+        reads_per_s=rate("reads"),
+        writes_per_s=rate("writes"),
+        other_requests_per_s=rate("other_requests"),
+        refused_per_s=rate("refused"),
+        received_bytes_per_s=rate("received_bytes"),
+        sent_bytes_per_s=rate("sent_bytes"),
+        events_per_s=rate("events"),
+        watches=sum(row.watches for row, _ in rows),
+        latency_ms=rate("duration_us") / timed / 1000 if timed else None,
+    )
+
+
+def _growth(kind: Kind, rows: Sequence[GrowthRow], period_ms: int) -> Growth:
+    name = as_text(rows[0].prefix) if kind == "prefix" else ""
+    return Growth(
+        kind=kind,
+        name=name,
+        written_bytes_per_s=_rate(sum(row.written_bytes for row in rows), period_ms),
+        keys_per_s=_rate(sum(row.created_keys - row.deleted_keys for row in rows), period_ms),
+        keys=rows[0].keys if name else None,
+    )
+
+
+def _space(answers: Sequence[TopResponse], witness: TopResponse) -> Space:
+    fullest = min(answers, key=lambda one: (not one.quota_bytes, one.quota_bytes - one.used_bytes))
+    room_bytes = fullest.quota_bytes - fullest.used_bytes
+
+    def forecast(trend: Trend) -> Forecast:
+        pace = _rate(trend.grown_bytes, trend.period_ms)
+        full_in_s = 0.0 if room_bytes <= 0 else room_bytes / pace if pace > 0 else None
+        return Forecast(trend.period_ms / 1000, pace, full_in_s if fullest.quota_bytes else None)
+
+    return Space(fullest.used_bytes, fullest.quota_bytes, forecast(witness.recent), forecast(witness.lasting))

@@ -1,0 +1,97 @@
+"""Asks all members for their load.  Nothing is kept between two surveys, so no figure can be stale."""
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Mapping
+from typing import Final, TypeVar
+
+from kvclient.client import Client
+from kvclient.errors import KvClientError
+from kvnode.pb import rpc_pb2
+from kvnode.pb.load_pb2 import TopResponse
+from kvnode.status import StatusCode
+
+from kvtools.load.report import Member, Report, add_up, quota_of
+
+__all__ = ["survey"]
+
+T = TypeVar("T")
+
+#: More than are shown, because a row that is heavy in the cluster may be light on one member.
+_ROWS_PER_MEMBER: Final = 100
+_UNSUPPORTED: Final = "it counts no load; that needs kvcluster 0.3.0 or later"
+
+
+async def survey(client: Client, limit: int, order: str = "cost") -> Report:
+    """Return at most ``limit`` rows of each kind, besides the rest.  Failures are part of the report."""
+    report, usage = await asyncio.gather(
+        _load(client, limit, order), _outcome(client.quotas.usage(limit=limit))
+    )
+    if not isinstance(usage, KvClientError):
+        report.quotas = [quota_of(one) for one in usage.usages]
+        report.quota_count, report.is_counting_quotas = usage.count, usage.is_counting
+    elif usage.code is not StatusCode.UNIMPLEMENTED:  # A cluster with such a member has no quotas.
+        report.quota_error = usage.text
+    return report
+
+
+async def _load(client: Client, limit: int, order: str) -> Report:
+    outcomes: dict[str, TopResponse | KvClientError] = {}
+
+    async def ask(endpoints: Iterable[str]) -> None:
+        new = [one for one in dict.fromkeys(endpoints) if one not in outcomes]
+        calls = (client.maintenance.load(one, limit=max(limit, _ROWS_PER_MEMBER)) for one in new)
+        outcomes.update(zip(new, await asyncio.gather(*map(_outcome, calls)), strict=True))
+
+    # The user's endpoints go first, because the advertised ones may be unreachable from here.
+    listed, _ = await asyncio.gather(
+        _outcome(client.cluster.list_members(is_linearizable=False)), ask(client.endpoints)
+    )
+    if isinstance(listed, KvClientError):
+        return Report(error=str(listed))
+    answers = _by_member(outcomes.values(), listed)
+    await ask(url for one in listed.members if one.ID not in answers for url in one.clientURLs)
+    answers = _by_member(outcomes.values(), listed)
+    failures = {url: one for url, one in outcomes.items() if isinstance(one, KvClientError)}
+    report = add_up(list(answers.values()), limit, order) if answers else Report(error=_why_none(failures))
+    # A member that was added, but has never started, has no clients.
+    started = (one for one in listed.members if one.clientURLs or one.ID in answers)
+    report.members = sorted(
+        (_member(one, answers.get(one.ID), failures) for one in started), key=lambda one: one.name
+    )
+    return report
+
+
+async def _outcome(call: Awaitable[T]) -> T | KvClientError:
+    try:
+        return await call
+    except KvClientError as error:
+        return error
+    except ValueError as error:  # A member advertises a URL that this client can't use.
+        return KvClientError(str(error))
+
+
+def _by_member(outcomes: Iterable[object], listed: rpc_pb2.MemberListResponse) -> dict[int, TopResponse]:
+    """Two addresses may lead to one member, and an old address to another cluster."""
+    return {
+        one.header.member_id: one
+        for one in outcomes
+        if isinstance(one, TopResponse) and one.header.cluster_id == listed.header.cluster_id
+    }
+
+
+def _why_none(failures: Mapping[str, KvClientError]) -> str:
+    if any(one.code is StatusCode.UNIMPLEMENTED for one in failures.values()):
+        return f"the server is etcd or an older kvcluster: {_UNSUPPORTED}"
+    return str(next(iter(failures.values()), "another cluster answers at the members' addresses"))
+
+
+def _member(
+    member: rpc_pb2.Member, answer: TopResponse | None, failures: Mapping[str, KvClientError]
+) -> Member:
+    name = member.name or f"{member.ID:x}"
+    if answer is not None:
+        return Member(name, "counted", period_s=answer.lasting.period_ms / 1000)
+    errors = [failures[url] for url in member.clientURLs if url in failures]
+    if any(one.code is StatusCode.UNIMPLEMENTED for one in errors):
+        return Member(name, "unsupported", _UNSUPPORTED)
+    return Member(name, "silent", errors[0].text if errors else "another member answers at its address")

@@ -1,0 +1,183 @@
+"""A report as sentences and tables, for the terminal and the browser.  All their text is printable."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from kvclient.output.go_text import quoted, size
+
+from kvtools.load.report import GROWTH_S, Growth, Load, Quota, Report, Space
+
+__all__ = ["Line", "Table", "lines_of", "tables_of"]
+
+Level = Literal["", "warning", "bad"]
+
+_DAY_S: Final = 86400
+_NEARLY_FULL: Final = 0.8
+#: A narrow terminal drops the last ones first.
+_LOAD_COLUMNS: Final = (
+    "Cores", "Reads/s", "Writes/s", "Refused/s", "Watches", "Bytes/s", "Latency", "Other/s", "Events/s",
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    text: str
+    level: Level = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    cells: Sequence[str]
+    #: The length of its bar, from 0 to 1.
+    share: float
+    prefix: str = ""
+    level: Level = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    title: str
+    columns: Sequence[str]
+    rows: Sequence[Row]
+
+
+def lines_of(report: Report) -> Iterator[Line]:
+    if report.space is None:
+        yield Line(f"The load is unknown: {_printable(report.error)}", "bad")
+        return
+    yield from _members(report)
+    yield from _space(report.space)
+    yield from _fastest(report)
+    if report.quota_error:
+        yield Line(f"The quotas are unknown: {_printable(report.quota_error)}", "warning")
+    if report.is_counting_quotas:
+        yield Line("The keys of a new quota are still being counted, so its usage may be higher.", "warning")
+
+
+def tables_of(report: Report) -> list[Table]:
+    """Return the tables that have rows, without their empty columns."""
+    is_cut = report.quota_count > len(report.quotas)
+    tables = (
+        Table("Clients", ("Client", *_LOAD_COLUMNS), list(_load_rows(report.clients))),
+        Table("Prefixes", ("Prefix", *_LOAD_COLUMNS), list(_load_rows(report.prefixes))),
+        Table("Growth", ("Prefix", "Written/s", "New keys/s", "Keys"), list(_growth_rows(report.growth))),
+        Table(
+            f"Quotas ({len(report.quotas)} of {report.quota_count})" if is_cut else "Quotas",
+            ("Prefix", "Used", "Mode", "Keys", "Bytes", "Max bytes/s", "Rule"),
+            [_quota_row(one) for one in report.quotas],
+        ),
+    )
+    return [_without_empty_columns(one) for one in tables if one.rows]
+
+
+def _without_empty_columns(table: Table) -> Table:
+    kept = [at for at in range(len(table.columns)) if any(row.cells[at] for row in table.rows)]
+    rows = [Row([row.cells[at] for at in kept], row.share, row.prefix, row.level) for row in table.rows]
+    return Table(table.title, [table.columns[at] for at in kept], rows)
+
+
+def _members(report: Report) -> Iterator[Line]:
+    counted = [one for one in report.members if one.state == "counted"]
+    yield Line(f"The load of {len(counted)} of {len(report.members)} members, in the last 5 to 10 s.")
+    for one in report.members:
+        if one.state != "counted":
+            yield Line(_printable(f"The requests to {one.name} are missing: {one.error}"), "warning")
+    if new := [f"{one.name} ({one.period_s:.0f} s ago)" for one in counted if one.period_s < GROWTH_S]:
+        yield Line(_printable(f"Counting only since the start: {', '.join(new)}."), "warning")
+
+
+def _space(space: Space) -> Iterator[Line]:
+    if not space.quota_bytes:
+        yield Line(f"The store has {size(space.used_bytes)}, and only its disks limit it.")
+        return
+    used = f"{size(space.used_bytes)} of {size(space.quota_bytes)}"
+    ratio = space.used_bytes / space.quota_bytes
+    if ratio >= 1:
+        yield Line(f"The store is full: it has {used}.", "bad")
+        return
+    yield Line(f"The store has {used} ({int(100 * ratio)}%).", "warning" if ratio >= _NEARLY_FULL else "")
+    has_lasting = space.lasting.period_s > 2 * space.recent.period_s
+    for one in (space.recent, space.lasting) if has_lasting else (space.recent,):
+        period = f"the last {_duration(one.period_s)}"
+        if one.full_in_s is None:
+            yield Line(f"The store has not grown in {period}.")
+        else:
+            pace = f"At the pace of {period} ({size(round(one.bytes_per_s))}/s)"
+            level: Level = "warning" if one.full_in_s < _DAY_S else ""
+            yield Line(f"{pace}, the store is full in {_duration(one.full_in_s)}.", level)
+
+
+def _fastest(report: Report) -> Iterator[Line]:
+    paces: dict[str, list[str]] = {}
+    for one in report.growth[:1]:
+        if one.kind == "prefix" and one.written_bytes_per_s:
+            paces[_name(one)] = [f"{_bytes(one.written_bytes_per_s)}/s"]
+    if most := report.most_new_keys:
+        paces.setdefault(_name(most), []).append(f"{_number(most.keys_per_s)} keys/s")
+    if named := [f"{name} ({', '.join(each)})" for name, each in paces.items()]:
+        yield Line(f"Growing fastest: {' and '.join(named)}.")
+
+
+def _load_rows(loads: Sequence[Load]) -> Iterator[Row]:
+    total = sum(one.cores for one in loads) or 1
+    for one in loads:
+        cells = (
+            _name(one),
+            f"{one.cores:.3f}",
+            *map(_number, (one.reads_per_s, one.writes_per_s, one.refused_per_s, one.watches)),
+            _bytes(one.received_bytes_per_s + one.sent_bytes_per_s),
+            f"{_number(one.latency_ms)} ms" if one.latency_ms else "",
+            *map(_number, (one.other_requests_per_s, one.events_per_s)),
+        )
+        prefix = one.name if one.kind == "prefix" else ""
+        yield Row(cells, one.cores / total, prefix, "warning" if one.refused_per_s else "")
+
+
+def _growth_rows(growth: Sequence[Growth]) -> Iterator[Row]:
+    total = sum(one.written_bytes_per_s for one in growth) or 1
+    for one in growth:
+        keys = "" if one.keys is None else f"{one.keys:,}"
+        cells = (_name(one), _bytes(one.written_bytes_per_s), _number(one.keys_per_s), keys)
+        yield Row(cells, one.written_bytes_per_s / total, one.name)
+
+
+def _quota_row(quota: Quota) -> Row:
+    ratio = quota.used_ratio
+    cells = (
+        _printable(quota.prefix) or "(all keys)",
+        f"{int(100 * ratio)}%" if quota.max_keys or quota.max_bytes else "",
+        "report" if quota.report_only else "",
+        f"{quota.used_keys:,}" + (f" of {quota.max_keys:,}" if quota.max_keys else ""),
+        size(quota.used_bytes) + (f" of {size(quota.max_bytes)}" if quota.max_bytes else ""),
+        _bytes(quota.max_bytes_per_second),
+        "" if quota.rule == quota.prefix else _printable(quota.rule),
+    )
+    is_refusing = ratio >= 1 and not quota.report_only
+    level: Level = "bad" if is_refusing else "warning" if ratio >= _NEARLY_FULL else ""
+    return Row(cells, min(ratio, 1), quota.prefix, level)
+
+
+def _name(row: Load | Growth) -> str:
+    return "(all others)" if row.kind == "rest" else _printable(row.name) or "(no prefix)"
+
+
+def _printable(text: str) -> str:
+    """Escape line breaks and marks of direction too, with which a key could forge a row."""
+    return quoted(text)[1:-1].replace('\\"', '"')
+
+
+def _number(value: float) -> str:
+    return "" if not value else f"{value:,.0f}" if abs(value) >= 10 else f"{value:.2g}"
+
+
+def _bytes(count: float) -> str:
+    return size(round(count)) if count else ""
+
+
+def _duration(seconds: float) -> str:
+    if seconds > 365 * _DAY_S:
+        return "more than a year"
+    units = ((_DAY_S, "days"), (3600, "h"), (60, "min"))
+    length_s, unit = next((one for one in units if seconds >= 2 * one[0]), (1, "s"))
+    return f"{seconds / length_s:.0f} {unit}"
