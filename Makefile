@@ -165,7 +165,7 @@ fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernete
 	E2E_TESTS=tests/e2e/fire tests/e2e/run
 
 bench: ## compare the speed with etcd's, at small sizes; BENCH=full: up to 1,000,000 keys, in well over an hour
-	$(MAKE) -j1 --keep-going bench-rows bench-cores bench-readers bench-growth bench-backups bench-files
+	$(MAKE) -j1 --keep-going bench-rows bench-cores bench-neighbours bench-readers bench-growth bench-backups bench-files
 
 TLS ?= also
 ROUNDS ?= $(if $(filter full,$(BENCH)),3,1)
@@ -174,6 +174,10 @@ bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with 
 
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
+
+bench-neighbours: bench-tools ## measure a quiet user beside noisy ones, and on etcd 3.7; MEMBERS=1, AUTH=no, ROWS=puts, ROUNDS=3, FORMER=checkout to measure too
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/neighbours.py --members $(MEMBERS) --rounds $(ROUNDS) --rows '$(ROWS)' \
+	  $(if $(filter no,$(AUTH)),--no-auth) $(if $(FORMER),--checkout $(FORMER))
 
 bench-readers: compiled ## measure what readers gain and cost, and calculate a sizing table; the gain needs root
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/readers.py

@@ -94,7 +94,7 @@ class Admission:
             limit_us = MOST_US  # the requests go to a source, which may be far away
         self.flows.clear()
         memory_us = member.memory.writes_bytes // 4 // WRITTEN_BYTES_PER_US
-        self.writes.begin_period(min(math.ceil(limit_us / sizing.slowness), memory_us))
+        self.writes.begin_period(min(max(math.ceil(limit_us / sizing.slowness), LEAST_US), memory_us))
         self.reads.begin_period(limit_us)
         self._has_timer = False
         if peak_us or any(window.waiting.count for window in windows):

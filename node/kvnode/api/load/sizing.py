@@ -10,7 +10,7 @@ from kvnode.server.stats import MemberStats
 
 __all__ = ["LEAST_US", "MOST_US", "Sizing"]
 
-#: With a smaller window, the fixed cost of each batch would take more than a tenth of the time.
+#: About 150 small puts.  With a smaller window, the fixed cost of each batch would lower the rate.
 LEAST_US: Final = 4000
 MOST_US: Final = 200_000
 #: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
