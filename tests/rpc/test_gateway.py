@@ -618,6 +618,13 @@ async def test_with_a_host_whitelist_other_host_names_are_refused() -> None:
                 assert (await site.post(target, None, method, host=host)).status == status
 
 
+async def test_the_target_may_be_a_whole_url_whose_host_counts() -> None:
+    async with open_site(access=AccessRules(host_whitelist=frozenset({"good"}))) as site:
+        for url, host, status in (("HTTP://good:99", "bad", 200), ("http://good@bad", "good", 421)):
+            assert (await site.post(f"{url}/v3/kv/range?a=b", {"key": "aw=="}, host=host)).status == status
+        assert (await site.post("http://good", None, "GET")).status == 404
+
+
 async def test_the_metrics_listener_does_not_serve_the_api() -> None:
     async with open_site(serves_clients=False) as site:
         assert (await site.post("/v3/kv/range", {"key": "aw=="})).status == 404

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import http
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
@@ -33,6 +34,16 @@ IDLE_TIMEOUT_S: Final = 120.0
 UNWANTED_BYTES: Final = 16 * 2**20
 #: Each of these headers says where a body ends.
 _FRAMINGS: Final = {b"content-length", b"transfer-encoding"}
+_ABSOLUTE_URL: Final = re.compile(rb"https?://(?:[^/?#]*@)?(?P<host>[^/?#]+)/?(?P<rest>.*)", re.IGNORECASE)
+
+
+def _origin_form(request: h11.Request) -> tuple[bytes, list[tuple[bytes, bytes]]]:
+    """Return the path with the query, and the headers.  A whole URL overrides Host (RFC 9112, 3.2.2)."""
+    url = _ABSOLUTE_URL.fullmatch(request.target)
+    if url is None:
+        return request.target, list(request.headers)
+    others = [header for header in request.headers if header[0] != b"host"]
+    return b"/" + url["rest"], [(b"host", url["host"]), *others]
 
 
 class HttpConnection(asyncio.Protocol):
@@ -282,10 +293,9 @@ class HttpConnection(asyncio.Protocol):
                     self._refuse(403)
                     return
                 self._unwanted_bytes = 0
-                self._has_listed = is_list(event.target)
-                self._exchange = Exchange(
-                    self, event.method.decode("ascii"), event.target.decode("ascii"), list(event.headers)
-                )
+                target, headers = _origin_form(event)
+                self._has_listed = is_list(target)
+                self._exchange = Exchange(self, event.method.decode("ascii"), target.decode("ascii"), headers)
                 self._exchange_bytes = EXCHANGE_BYTES + headers_bytes(self._exchange.headers)
                 self._answer_bytes = 0
                 self._task = asyncio.get_running_loop().create_task(self._run(self._exchange))
