@@ -38,6 +38,8 @@ class _Party:
         self._time = 0.0
 
     def add(self, child: "_Party") -> None:
+        if len(self.children) == 1:
+            self._heap = [self._entry(self.first())]  # an only child's entry isn't kept up to date
         child.start = self._time
         self.children[child.name] = child
         heapq.heappush(self._heap, self._entry(child))
@@ -52,7 +54,7 @@ class _Party:
         self._time = max(max(self._time, child.start), min(self._time + cost / len(self.children), end))
         child.start = end
         self.lighten(child, weight)
-        if child.weight:
+        if child.weight and len(self.children) > 1:
             heapq.heapreplace(self._heap, self._entry(child))
 
     def lighten(self, child: "_Party", weight: int) -> None:

@@ -24,17 +24,24 @@ COSTLY_US: Final = 1000
 #: The row for all that have none.  No client and no prefix has this name.
 REST: Final = b"rest"
 PREFIX_BYTES: Final = 128
+_SLASH: Final = 0x2F
+_DOT: Final = 0x2E
 
 
 def prefix_of(key: bytes) -> bytes:
     """Return a key's first two folders, or three if the second has a dot: ``/registry/GROUP/PLURAL/``."""
-    first = key.find(b"/", 1, PREFIX_BYTES) + 1
-    if not first:
-        return b"/" if key[:1] == b"/" else b""
-    second = key.find(b"/", first, PREFIX_BYTES) + 1
-    if second and key.find(b".", first, second) >= 0:
-        second = key.find(b"/", second, PREFIX_BYTES) + 1 or second
-    return key[: second or first]
+    # Compiled, this loop is faster than calls of ``find``.
+    end, folders, has_dot = 0, 0, False
+    for at in range(min(len(key), PREFIX_BYTES)):
+        octet = key[at]
+        if octet == _SLASH:
+            end = at + 1
+            folders += 1 if at else 0
+            if folders == (3 if has_dot else 2):
+                break
+        elif octet == _DOT and folders == 1:
+            has_dot = True
+    return key[:end]
 
 
 class Usage:
