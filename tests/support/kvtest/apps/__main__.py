@@ -116,6 +116,10 @@ def move_leader(source: MemberProcess, target: MemberProcess) -> None:
 def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
+    if sys.argv[1:] == ["--install-only"]:
+        for name in PROGRAMS:
+            prepare(name)
+        return 0
     names = sys.argv[1:] or list(PROGRAMS)
     if unknown := set(names) - set(PROGRAMS):
         sys.exit(f"unknown program: {', '.join(unknown)}; choose from {', '.join(PROGRAMS)}")
