@@ -3,14 +3,18 @@
 import asyncio
 import os
 import shutil
+from contextlib import AsyncExitStack
 
 import kvclient
 import pytest
 from kvclient import AuthenticationFailedError, Credentials, TlsConfig, prefix
 from kvclient.aio import Client
 from kvclient.environment import Access
+from kvclient.errors import WatchCanceledError
+from kvclient.follow import control
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
+from kvtest.following import following
 from kvtest.processes import ClusterProcesses
 from kvtools.ctl.session import Session
 
@@ -36,6 +40,15 @@ def authority(tmp_path_factory):
     return TestAuthority(tmp_path_factory.mktemp("authority"))
 
 
+async def add_users(client):
+    for name in ("root", "shop"):
+        await client.auth.add_user(name, "first")
+        await client.auth.add_role(name)
+        await client.auth.grant_role(name, name)
+    await client.auth.grant_permission("shop", "readwrite", prefix("/shop/"))
+    await client.auth.enable()
+
+
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory, authority):
     """A member with TLS and authentication, and the options of root's client."""
@@ -44,12 +57,7 @@ def guarded(tmp_path_factory, authority):
 
     async def guard():
         async with Client(cluster.endpoints, tls=tls) as client:
-            for name in ("root", "shop"):
-                await client.auth.add_user(name, "first")
-                await client.auth.add_role(name)
-                await client.auth.grant_role(name, name)
-            await client.auth.grant_permission("shop", "readwrite", prefix("/shop/"))
-            await client.auth.enable()
+            await add_users(client)
 
     with ClusterProcesses(
         tmp_path_factory.mktemp("guarded"), tls=files, flags={"bcrypt-cost": "4"}
@@ -129,6 +137,66 @@ def test_a_running_client_moves_to_tls_when_the_secret_does(secret, guarded, aut
     mount(secret, guarded, authority.issue("shop"))
     with client:
         assert client.get("/shop/moved") is None
+
+
+@pytest.fixture
+async def pair(tmp_path):
+    """A cluster with users and an empty one, with different authorities: root's client, and what to mount."""
+    async with AsyncExitStack() as stack:
+        found = []
+        for name in ("main", "standby"):
+            (folder := tmp_path / name).mkdir()
+            authority = TestAuthority(folder)
+            files, flags = authority.issue("root"), {"bcrypt-cost": "4"}
+            cluster = stack.enter_context(ClusterProcesses(folder, tls=files, flags=flags, token=name))
+            tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
+            root = await stack.enter_async_context(Client(cluster.endpoints, tls=tls, timeout_s=60))
+            found += root, ({"endpoints": cluster.endpoints[0]}, authority.issue("nobody"))
+        await add_users(found[0])
+        yield found
+
+
+async def test_a_write_a_watch_and_a_lease_get_through_a_switch(secret, pair, monkeypatch):
+    main, of_main, standby, of_standby = pair
+    mount(secret, *of_main)
+    fill(secret, username="shop", password="first")
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", main.endpoints[0])  # as with envFrom
+    async with (
+        Client.from_env(timeout_s=60) as writer,
+        Client.from_env(timeout_s=60) as idle,
+        idle.watch("/shop/a") as watch,
+    ):
+        lease = (await writer.lease.grant(600)).ID
+        await writer.put("/shop/a", "before", lease_id=lease)
+        await anext(watch)
+        async with following(main, standby):
+            await control.switch(standby)
+        calls = asyncio.gather(writer.put("/shop/a", "after"), writer.lease.keep_alive_once(lease))
+        await standby.auth.change_password("shop", "second")
+        assert (await writer.get("/shop/a")).value == b"before"
+        mount(secret, *of_standby)
+        fill(secret, password="second")
+        assert (await calls)[1].TTL == 600
+        assert [event.kv.value for event in (await anext(watch)).events] == [b"after"]
+        assert writer.endpoints == idle.endpoints == standby.endpoints
+
+
+async def test_a_watch_ends_if_a_forced_switch_has_lost_what_it_delivered(secret, pair):
+    main, of_main, standby, of_standby = pair
+    mount(secret, *of_main)
+    fill(secret, username="shop", password="first")
+    async with following(main, standby):
+        pass
+    await control.force_switch(standby)
+    async with Client.from_env(timeout_s=60) as client, client.watch("/shop/a") as watch:
+        await client.put("/shop/a", "lost")
+        await anext(watch)
+        mount(secret, *of_standby)
+        with pytest.raises(
+            WatchCanceledError, match="taken over at revision 1, but this watch had reached 2"
+        ):
+            await anext(watch)
+        assert await client.get("/shop/a") is None
 
 
 def test_files_are_newer_than_variables_from_the_same_secret(secret, monkeypatch):
