@@ -1,33 +1,76 @@
-"""Checks that a watch can continue on the standby that has taken over from its cluster."""
+"""Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new."""
 
 from typing import Final
 
-from kvnode.pb.follow_pb2 import FollowStatusRequest, FollowStatusResponse
+from kvnode.pb import rpc_pb2
+from kvnode.pb.follow_pb2 import FollowState, FollowStatusRequest, FollowStatusResponse
 from kvnode.status import StatusCode
 
 from kvclient.connection import Connections
-from kvclient.errors import KvClientError, WatchCanceledError
-from kvclient.methods import Method
+from kvclient.errors import ClientClosedError, KvClientError, WatchCanceledError
+from kvclient.methods import RANGE, Method
 
-__all__ = ["FOLLOW_STATUS", "check_takeover"]
+__all__ = ["FOLLOW_STATUS", "Origin"]
 
 FOLLOW_STATUS: Final = Method(
     "/kvcluster.Follow/Status", FollowStatusRequest.SerializeToString, FollowStatusResponse.FromString, True
 )
 
 
-async def check_takeover(connections: Connections, endpoint: str, seen_revision: int) -> None:
-    """Raise WatchCanceledError if a forced switch has lost revisions that the watch has delivered."""
-    try:
-        state = (await connections.unary(FOLLOW_STATUS, FollowStatusRequest(), endpoint=endpoint)).state
-    except KvClientError as error:
-        if error.code is StatusCode.UNIMPLEMENTED:
-            return  # it can't have been a standby
-        raise
-    if state.was_forced and state.switched_revision < seen_revision:
-        raise WatchCanceledError(
-            f"a standby has taken over at revision {state.switched_revision}, but this watch had reached"
-            f" {seen_revision}. Read the keys again, and start a new watch",
-            code=StatusCode.OUT_OF_RANGE,
-            endpoint=endpoint,
-        )
+class Origin:
+    """The cluster whose history a watch has followed so far."""
+
+    def __init__(self, connections: Connections, key: bytes) -> None:
+        self._connections = connections
+        self._key = key or b"\0"
+        self._endpoint = ""
+        self._cluster_id = 0
+        self._revision = 0
+
+    def note(self, revision: int) -> None:
+        """Remember that the cluster has reached ``revision``."""
+        self._revision = max(self._revision, revision)
+
+    async def continue_at(self, endpoint: str, header: rpc_pb2.ResponseHeader, next_revision: int) -> None:
+        """Accept a server's confirmation.  Raise WatchCanceledError if its cluster has another history."""
+        seen = min(self._revision, next_revision - 1)  # A watch may start in the future.
+        if self._endpoint and header.cluster_id != self._cluster_id:
+            state = await self._follow_state(endpoint)
+            is_standby = state.source_id == self._cluster_id
+            # At the same address, a cluster may also take over by a snapshot, which leaves no record.
+            if not is_standby and self._endpoint not in self._connections.endpoints:
+                raise _ended("the Secret names another cluster, which is no standby of the last", endpoint)
+            if state.was_forced and state.switched_revision < seen:
+                raise _behind("a standby has taken over", state.switched_revision, seen, endpoint)
+        # A member that is only catching up has a lower revision too.
+        if header.revision < seen and (revision := await self._newest_revision(endpoint)) < seen:
+            raise _behind("the cluster is back", revision, seen, endpoint)
+        self._endpoint, self._cluster_id = endpoint, header.cluster_id
+        self.note(header.revision)
+
+    async def _follow_state(self, endpoint: str) -> FollowState:
+        try:
+            status = await self._connections.unary(FOLLOW_STATUS, FollowStatusRequest(), endpoint=endpoint)
+        except KvClientError as error:
+            if error.code is StatusCode.UNIMPLEMENTED:
+                return FollowState()  # it can't have been a standby
+            raise
+        return status.state
+
+    async def _newest_revision(self, endpoint: str) -> int:
+        request = rpc_pb2.RangeRequest(key=self._key, count_only=True)
+        try:
+            return (await self._connections.unary(RANGE, request)).header.revision
+        except ClientClosedError:
+            raise
+        except KvClientError as error:  # A refusal must not end the watch: the member may yet catch up.
+            raise KvClientError(error.text, code=StatusCode.UNAVAILABLE, endpoint=endpoint) from None
+
+
+def _behind(what: str, revision: int, seen: int, endpoint: str) -> WatchCanceledError:
+    return _ended(f"{what} at revision {revision}, but this watch had reached {seen}", endpoint)
+
+
+def _ended(reason: str, endpoint: str) -> WatchCanceledError:
+    text = f"{reason}. Read the keys again, and start a new watch"
+    return WatchCanceledError(text, code=StatusCode.OUT_OF_RANGE, endpoint=endpoint)

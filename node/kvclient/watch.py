@@ -10,6 +10,7 @@ import logging
 import re
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
+from copy import copy
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
@@ -30,7 +31,7 @@ from kvclient.errors import (
 from kvclient.history import HistoryCalls, When
 from kvclient.methods import WATCH
 from kvclient.records import Change, Record
-from kvclient.takeover import check_takeover
+from kvclient.takeover import Origin
 from kvclient.tokens import token_metadata
 
 __all__ = ["WatchBatch", "Watcher"]
@@ -92,7 +93,7 @@ class Watcher:
     Raises:
         CompactedError: The next events were compacted.  A new watch can start at its ``compact_revision`` at
             the earliest.
-        WatchCanceledError: The server refused or ended the watch, with its reason.
+        WatchCanceledError: The server refused or ended the watch, or the cluster has lost its history.
         ConnectionFailedError: At the start, no endpoint could be connected.
         TimeoutError: Nothing came for ``timeout_s``.  The iteration can go on after it.
     """
@@ -108,6 +109,7 @@ class Watcher:
     ) -> None:
         self._connections = connections
         self._request = request
+        self._origin = Origin(connections, request.key)
         self._since = since
         self._timeout_s = timeout_s
         self.error: KvClientError | None = None
@@ -183,6 +185,7 @@ class Watcher:
         request.start_revision = self.next_revision
         watcher = Watcher(self._connections, request, require_leader=bool(self._metadata), since=self._since)
         watcher._is_closed, watcher._timeout_s = self._is_closed, self._timeout_s
+        watcher._origin = copy(self._origin)
         return watcher
 
     # -- private ---------------------------------------------------------------
@@ -295,8 +298,11 @@ class Watcher:
             raise
         if response.canceled or not response.created:
             raise self._cancellation(response)
-        if self.created is not None and self.created.header.cluster_id != response.header.cluster_id:
-            await check_takeover(self._connections, self.endpoint, self.next_revision - 1)
+        try:
+            await self._origin.continue_at(self.endpoint, response.header, self.next_revision)
+        except WatchCanceledError:
+            self._is_closed = True
+            raise
         # Only now, or the answer to ``request_progress`` could arrive before the confirmation.
         self._stream = stream
         self.created = response
@@ -327,6 +333,7 @@ class Watcher:
         return response
 
     def _advance(self, response: rpc_pb2.WatchResponse) -> None:
+        self._origin.note(response.header.revision)
         if response.events:
             self.next_revision = response.events[-1].kv.mod_revision + 1
         else:
