@@ -1,8 +1,11 @@
 """Calls a program's functions.  Their errors are logged, because no caller is there to catch them."""
 
+import asyncio
 import inspect
 import logging
 from collections.abc import Callable
+
+from kvclient.connection import is_cancelled
 
 __all__ = ["check_callback", "notify", "notify_async"]
 
@@ -19,6 +22,8 @@ def check_callback(name: str, callback: object, *, can_await: bool = True) -> No
 def notify(callback: Callable[..., object], *arguments: object) -> None:
     try:
         callback(*arguments)
+    except SystemExit:  # It would end only this thread, and in silence.
+        logger.exception("the callback %r can't end the program from its thread: set an Event", callback)
     except Exception:
         logger.exception("the callback %r failed", callback)
 
@@ -28,5 +33,7 @@ async def notify_async(callback: Callable[..., object], *arguments: object) -> N
     try:
         if inspect.isawaitable(result := callback(*arguments)):
             await result
-    except Exception:
+    except (Exception, asyncio.CancelledError):  # It may have awaited a task that it has cancelled.
+        if is_cancelled():
+            raise
         logger.exception("the callback %r failed", callback)

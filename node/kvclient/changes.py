@@ -60,6 +60,8 @@ class CallingWatcher(Watcher):
 
     def start(self, callback: OnChange) -> Self:
         self._starting = in_background(super().__aenter__())
+        if not self.next_revision and self._since is None:  # It starts "now", and nobody has to await that.
+            self._connections.call_after(self._starting)
         self._calling = in_background(self._call(callback))
         return self
 

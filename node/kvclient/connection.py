@@ -314,6 +314,7 @@ class Connections:
     def reset(self) -> None:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
+        self._starts: set[asyncio.Task[object]] = set()
         latest = None if self._secret is None else self._secret.credentials
         self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
         self.tokens.has_certificate = self._may_use_certificate()
@@ -359,6 +360,11 @@ class Connections:
         vars(copy).update(deepcopy(vars(self), memo))
         return copy
 
+    def call_after(self, start: asyncio.Task[object]) -> None:
+        """Make all calls but logins wait for the start of a watch, so that it misses nothing after them."""
+        self._starts.add(start)
+        start.add_done_callback(self._starts.discard)
+
     async def unary(
         self,
         method: Method[Req, Resp],
@@ -372,11 +378,13 @@ class Connections:
 
         Args:
             timeout_s: For the whole call: connecting, all attempts, and the pauses between them.  A login
-                before the call has the client's own timeout.
+                or the start of a watch before the call has the client's own timeout.
             is_read: Overrides the method's own ``is_read``.
         Raises:
             KvClientError: The server's error, or the last failure before the timeout.
         """
+        if self._starts and method.path != AUTHENTICATE.path:
+            await asyncio.wait(self._starts)
         loop = asyncio.get_running_loop()
         timeout_s = self.timeout_s if timeout_s is None else timeout_s
         deadline_s = loop.time() + timeout_s

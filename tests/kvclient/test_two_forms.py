@@ -98,11 +98,11 @@ async def test_callbacks_get_all_changes_even_if_they_fail(client: aio.Client, s
 
     def in_thread(change: kvclient.Change) -> None:
         of_thread.put(kv.get(space, revision=change.record.mod_revision).text)
-        raise KeyError
+        raise SystemExit if change.record.text == "a" else KeyError
 
     async def in_task(change: kvclient.Change) -> None:
         await of_task.put(change.record.text)
-        raise KeyError
+        raise asyncio.CancelledError if change.record.text == "a" else KeyError
 
     with sync.Client(client.endpoints, **PATIENT) as kv, kv.watch(space, callback=in_thread) as blocking:
         async with client.watch(space, callback=in_task):
@@ -116,6 +116,15 @@ async def test_callbacks_get_all_changes_even_if_they_fail(client: aio.Client, s
         with pytest.raises(ValueError, match="not both"):
             kv.watch(space, callback=print, timeout_s=1)
     assert [record.name for record in caplog.records].count("kvclient.callbacks") == 4
+
+
+async def test_a_callback_gets_a_write_that_follows_at_once(client: aio.Client, space: str) -> None:
+    changes = asyncio.Queue()
+    for value in "abc":
+        watch = client.watch_prefix(space, callback=changes.put)
+        await client.put(space, value)
+        assert (await asyncio.wait_for(changes.get(), DEADLINE_S)).record.text == value
+        await watch.close()
 
 
 async def test_a_failed_watch_with_a_callback_says_so(client: aio.Client, space: str) -> None:
