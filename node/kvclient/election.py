@@ -146,7 +146,8 @@ class Election(Tenure):
         try:
             async with wait:
                 self._waits.add(wait)
-                if await wait_to_be_first(self._session.client, self._name, place) is not None:
+                header = await wait_to_be_first(self._session.client, self._name, place)
+                if header is not None and not self._session.is_lost:
                     return
         except TimeoutError:
             if wait in self._waits:  # Otherwise `resign` has ended the wait.

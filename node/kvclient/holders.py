@@ -138,7 +138,7 @@ class BaseLock(Leased):
     @property
     def is_lost(self) -> bool:
         """Whether the lease may have expired, or the key was deleted.  Only ``acquire`` resets it."""
-        mine, current = self._latest_of.get(self._caller()), self._current()
+        mine, current = self._latest_of.get(self._caller()), self._served()
         if mine and mine.was_lost:
             return True
         if current:
@@ -151,7 +151,7 @@ class BaseLock(Leased):
 
         Send it to other services, so that they can refuse requests from earlier holders.
         """
-        holder = self._current() or self._last
+        holder = self._served() or self._last
         return holder.tenure.revision if holder and holder.tenure else 0
 
     @property
@@ -161,9 +161,24 @@ class BaseLock(Leased):
         Raises:
             RuntimeError: The lock was not acquired, or was released.
         """
-        tenure = self._acquired().tenure
-        assert tenure is not None
-        return tenure.held_condition
+        holder = self._served()
+        if holder is None or holder.is_inherited or holder.tenure is None:
+            raise RuntimeError("the lock is not held")
+        return holder.tenure.held_condition
+
+    def _served(self) -> Holder | None:
+        """Return the holder for which the caller works.
+
+        If there are several, all but the last have lost the lock.  A thread or task that has not acquired it
+        may work for any of them, so it gets the first, unless that one's owner is gone or has a newer one.
+        """
+        current = self._current()
+        if current is None or current.owner() is self._caller():
+            return current
+        for holder in self._holders.copy():
+            if not holder.is_inherited and (owner := holder.owner()) and self._latest_of.get(owner) is holder:
+                return holder
+        return current
 
     def _acquired(self) -> Holder:
         if holder := self._own():

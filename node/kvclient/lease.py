@@ -110,13 +110,14 @@ class LeaseCalls:
             return await anext(renewals)
 
     async def keep_alive(
-        self, lease_id: int, *, on_renewal: Callable[[float], None] | None = None
+        self, lease_id: int, *, ttl_s: int = 0, on_renewal: Callable[[float], None] | None = None
     ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
         """Renew a lease after every third of its TTL, as long as the iteration continues.
 
         If an endpoint fails, this tries others until the lease may have expired.  If the loop may end
         early, wrap the iterator in ``contextlib.aclosing``, so that the stream is closed too.
         ``on_renewal`` gets the seconds for which the lease is now certain to last.
+        Until the first answer tells the TTL, ``ttl_s`` stands for it, or else the client's timeout.
 
         Raises:
             LeaseNotFoundError: The lease is gone.
@@ -124,7 +125,7 @@ class LeaseCalls:
         """
         loop = asyncio.get_running_loop()
         async with _RenewalStream(self._connections, lease_id) as stream:
-            deadline_s = loop.time() + self._connections.timeout_s
+            deadline_s = loop.time() + (ttl_s or self._connections.timeout_s)
             while True:
                 sent_at_s = loop.time()
                 response = await stream.renew(deadline_s)
@@ -178,12 +179,13 @@ class LeaseKeeper:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def _start_renewing(self, expires_s: float) -> None:
+    def _start_renewing(self, expires_s: float, ttl_s: int = 0) -> None:
         self._expires_s = expires_s
-        self._task = in_background(self._renew_forever())
+        self._task = in_background(self._renew_forever(ttl_s))
 
-    async def _renew_forever(self) -> None:
-        async with aclosing(self._calls.keep_alive(self.lease_id, on_renewal=self._renewed)) as renewals:
+    async def _renew_forever(self, ttl_s: int) -> None:
+        renewals = self._calls.keep_alive(self.lease_id, ttl_s=ttl_s, on_renewal=self._renewed)
+        async with aclosing(renewals):
             async for _ in renewals:
                 pass
 

@@ -90,14 +90,15 @@ class Mutex(Tenure):
             try:
                 async with asyncio.timeout(timeout_s):
                     header = await wait_to_be_first(client, self._name, place)
+                # After an outage, the cluster extends even a lease that its session has given up.
+                if header is None or self._session.is_lost:
+                    raise LockLostError("the session ended while it waited for the lock")
             except BaseException as error:
                 with contextlib.suppress(KvClientError):
                     await leave(client, place)
                 if isinstance(error, TimeoutError):
                     raise self._timed_out() from None
                 raise
-            if header is None:
-                raise LockLostError("the session ended while it waited for the lock")
             place = Place(place.key, place.create_revision, header, True, b"")
         self._place = place
         self._begin(place)

@@ -41,13 +41,13 @@ class Session(LeaseKeeper):
         """Get a lease and begin to renew it, unless the session has started already."""
         async with self._starting:
             if self._task is None:
-                expires_s = inf
+                expires_s, ttl_s = inf, 0
                 if not self.lease_id or self._is_revoked:
                     sent_at_s = time.monotonic()
                     granted = await self.client.lease.grant(self._ttl_s)
-                    self.lease_id, expires_s = granted.ID, sent_at_s + granted.TTL
+                    self.lease_id, expires_s, ttl_s = granted.ID, sent_at_s + granted.TTL, granted.TTL
                     self._is_revoked = False
-                self._start_renewing(expires_s)
+                self._start_renewing(expires_s, ttl_s)
 
     async def close(self) -> bool:
         """Revoke the lease.  Return False if it was lost before, or if the session was not running."""

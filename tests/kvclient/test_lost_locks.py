@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from kvclient import LockLostError, NotElectedError, aio, sync
-from kvtest.processes import ClusterProcesses
+from kvtest.processes import ClusterProcesses, wait_until
 
 DEADLINE_S = 60.0
 
@@ -78,6 +78,61 @@ def test_only_the_thread_that_lost_a_shared_lock_is_fenced(kv: sync.Client, spac
         assert lock.is_lost
         assert not other.submit(lambda: lock.is_lost).result()
         other.submit(lock.release).result()
+
+
+async def test_a_task_that_works_for_a_lost_holder_is_fenced_too(client: aio.Client, space: str) -> None:
+    async def look() -> tuple[bool, int, bool]:
+        return lock.is_lost, lock.revision, (await client.txn([lock.held_condition])).succeeded
+
+    async def hold_next() -> None:
+        async with lock:
+            await turns.wait()
+            await turns.wait()
+
+    turns = asyncio.Barrier(2)
+    async with client.lock(space, ttl_s=600, raise_if_lost=False) as lock:
+        token = lock.revision
+        await client.delete_prefix(space)
+        assert not await lock.owned()
+        successor = asyncio.create_task(hold_next())
+        await turns.wait()
+        assert await asyncio.create_task(look()) == (True, token, False)
+    assert await asyncio.create_task(look()) == (False, lock.revision, True)
+    await turns.wait()
+    await successor
+
+
+@pytest.mark.parametrize("error", [LockLostError, NotElectedError])
+async def test_a_waiter_that_no_longer_renews_its_lease_does_not_win(
+    client: aio.Client, space: str, error: type[Exception]
+) -> None:
+    async with aio.Session(client, ttl_s=600) as session:
+        async with client.lock(space, ttl_s=600):
+            mutex, election = aio.Mutex(session, space), aio.Election(session, space)
+            waiting = asyncio.create_task(mutex.lock() if error is LockLostError else election.campaign(""))
+            while len(await client.get_prefix(space)) < 2:
+                await asyncio.sleep(0.01)
+            session._task.cancel()  # as in a long outage, after which the cluster extends all leases
+        with pytest.raises(error):
+            await waiting
+        assert await client.get_prefix(space) == []
+
+
+def test_a_callback_that_tries_to_exit_does_not_hide_the_loss(kv: sync.Client, space: str, caplog) -> None:
+    with kv.lock(space, ttl_s=600, on_lost=sys.exit):
+        kv.delete_prefix(space)
+        wait_until(lambda: "can't end the program" in caplog.text, what="the attempt is logged")
+
+
+async def test_the_ttl_also_limits_the_first_renewal(single: ClusterProcesses) -> None:
+    client = aio.Client(single.endpoints, timeout_s=600, dial_timeout_s=DEADLINE_S)
+    async with client, aio.Session(client, ttl_s=2) as session:
+        single[0].pause()
+        try:
+            await asyncio.wait_for(session.lost(), DEADLINE_S)
+        finally:
+            single[0].resume()
+        assert session.is_lost
 
 
 def test_a_holder_that_wakes_after_its_ttl_knows_at_once(kv: sync.Client, space: str, monkeypatch) -> None:
