@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvtools.local.leftovers import LEFTOVERS
-from kvtools.local.member import Member
+from kvtools.local.member import START_TIMEOUT_S, Member
 from kvtools.local.members import Members
 from kvtools.local.ports import free_port, release_port, reserve_port
 
@@ -50,11 +50,12 @@ class LocalCluster(Members[Member]):
                 ports.
             flags: More flags of kvnode, such as ``{"quota-backend-bytes": "1000000"}``.
         Raises:
-            ValueError: An argument is out of range, or ``directory`` has a cluster of another size.
+            ValueError: An argument is out of range, or ``directory`` has other data or another size.
             RuntimeError: The folder or a port is in use.
         """
         _check_range("the number of members", size, _MAX_SIZE)
         self._pid = os.getpid()
+        self._is_closed = False
         self._clients = ExitStack()
         with ExitStack() as self._resources:
             self.directory = self._temporary_folder() if directory is None else self._locked(Path(directory))
@@ -63,6 +64,12 @@ class LocalCluster(Members[Member]):
             for member in self.members:
                 member.flags.update({name.lstrip("-"): value for name, value in (flags or {}).items()})
             self._resources = self._resources.pop_all()
+
+    def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Start every member that doesn't run, resume frozen ones, and wait until all serve."""
+        if self._is_closed:
+            raise RuntimeError("this cluster is closed, and has given up its ports: make a new LocalCluster")
+        super().start(timeout_s)
 
     def client(self, *, credentials: "Credentials | None" = None, timeout_s: float = 30.0) -> "Client":
         """Return a new client of all members.  It is closed with the cluster."""
@@ -82,6 +89,7 @@ class LocalCluster(Members[Member]):
 
     def close(self) -> None:
         """Close the clients, kill the members, and delete a temporary folder."""
+        self._is_closed = True
         if self._pid == os.getpid():  # A forked child leaves all that to its parent.
             with self._resources:
                 self._resources.callback(self.stop)
@@ -107,6 +115,8 @@ class LocalCluster(Members[Member]):
     def _reserve_ports(self, size: int | None, first_port: int | None) -> list[list[int]]:
         path = self.directory / _PORTS_FILE
         saved = _read_ports(path)
+        if not saved:
+            _check_no_data(self.directory)
         if saved and size not in (None, len(saved)):
             raise ValueError(f"the cluster in {self.directory} has the size {len(saved)}, not {size}")
         wanted = saved or [[0, 0, 0] for _ in range(size or 1)]
@@ -135,6 +145,14 @@ def _read_ports(path: Path) -> list[list[int]]:
         return []
     except (ValueError, TypeError):
         raise ValueError(f"{path} must list the client, peer and metrics port of each member") from None
+
+
+def _check_no_data(folder: Path) -> None:
+    """A new cluster would look as if it had lost the keys that are in the folder."""
+    if (folder / "identity.json").exists() or (folder / "member" / "wal").exists():
+        raise ValueError(f"{folder} is the data directory of a single kvnode or etcd: choose another folder")
+    if any(folder.glob("m[1-9].data")):
+        raise ValueError(f"{folder} has members, but no {_PORTS_FILE}: put it back, or choose another folder")
 
 
 def _check_range(name: str, value: int | None, highest: int) -> None:

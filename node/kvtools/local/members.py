@@ -34,10 +34,12 @@ class Members(Generic[M]):
         return len(self.members)
 
     def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Start every member that doesn't run, and wait until all serve."""
+        """Start every member that doesn't run, resume frozen ones, and wait until all serve."""
         for member in self.members:
             if not member.is_running:
                 member.start()
+            elif member.is_paused:
+                member.resume()
         for member in self.members:
             member.wait_serving(timeout_s)
         # A member may serve before the others know its client URL. A client would then find too few.

@@ -58,6 +58,8 @@ def test_a_member_ignores_its_surroundings(tmp_path: Path, monkeypatch: pytest.M
             thread_that_ends.submit(cluster.start).result()
         cluster.client().put("k", "v")
         cluster[0].restart()
+        cluster[0].pause()
+        cluster.start()
         assert cluster.client().get("k").text == "v"
 
 
@@ -90,6 +92,21 @@ def test_mistakes_are_named(tmp_path: Path) -> None:
     with pytest.raises(RuntimeError, match=r"(?s)exited with 2.*kvnode: .*no-such-flag"), cluster:
         pass
     assert not cluster.directory.exists()
+
+
+@pytest.mark.parametrize("data", ["identity.json", "member/wal", "m2.data"])
+def test_a_folder_whose_data_would_be_ignored_is_refused(tmp_path: Path, data: str) -> None:
+    (tmp_path / data).mkdir(parents=True)
+    with pytest.raises(ValueError, match=r"data directory of a single|no ports\.json"):
+        LocalCluster(directory=tmp_path)
+    assert len(list(tmp_path.iterdir())) == 1
+
+
+def test_a_closed_cluster_does_not_start(tmp_path: Path) -> None:
+    cluster = LocalCluster(directory=tmp_path)
+    cluster.close()
+    with pytest.raises(RuntimeError, match="is closed"), cluster:
+        pass
 
 
 async def test_kvctl_dev_serves_a_kept_folder_until_ctrl_c(tmp_path: Path) -> None:
