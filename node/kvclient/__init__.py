@@ -10,6 +10,8 @@
 
 Modules are imported when one of their names is first used, because `kvctl` imports this package at every
 start, and grpc alone would double its start-up time.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if this is imported before `kvtools.pytest_plugin`.
 """
 
 import sys

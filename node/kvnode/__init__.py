@@ -1,4 +1,7 @@
-"""A member of a kvcluster: storage, consensus and etcd's v3 API."""
+"""A member of a kvcluster: storage, consensus and etcd's v3 API.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if this is imported before `kvtools.pytest_plugin`.
+"""
 
 from kvnode.compiled import use_compiled
 

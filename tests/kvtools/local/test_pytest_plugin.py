@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import tomllib
+from importlib import import_module
 from pathlib import Path
 
 from kvtest.documents import ROOT
@@ -56,3 +57,9 @@ def test_each_test_gets_an_empty_cluster_whatever_the_last_one_left(tmp_path: Pa
         text=True,
     )
     assert (done.returncode, "7 passed" in done.stdout) == (0, True), done.stdout
+
+
+def test_the_packages_may_be_imported_before_pytest_starts() -> None:
+    # Without the mark, pytest warns about each package of a plugin's distribution.  Strict suites then fail.
+    for package in ("kvclient", "kvnode", "kvoperator", "kvtools"):
+        assert "PYTEST_DONT_REWRITE" in import_module(package).__doc__
