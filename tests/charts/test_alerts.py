@@ -138,6 +138,7 @@ FAULTS = {
     "KVClusterOutOfSpace": members("etcd_debugging_server_alarms", "1", 'alarm_type="NOSPACE"'),
     "KVClusterCorrupt": members("etcd_debugging_server_alarms", "1", 'alarm_type="CORRUPT"'),
     "KVClusterQuotaNearlyFull": members("etcd_mvcc_db_total_size_in_bytes", "850"),
+    "KVClusterPrefixNearlyFull": members("kvnode_prefix_quota_used_ratio", "0.85", 'mode="enforce"'),
     "KVClusterDiskNearlyFull/demo-0": first("kvnode_disk_free_bytes", "150"),
     "KVClusterDiskSlow/demo-0": durations("etcd_disk_wal_fsync_duration_seconds", "1"),
     "KVClusterDiskStalled/demo-0": first("kvnode_disk_stalled", "1"),

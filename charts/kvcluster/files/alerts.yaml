@@ -160,6 +160,13 @@ groups:
         annotations:
           summary: The data will soon reach the quota.
           description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} uses {{ $value | humanizePercentage }} of its quota."
+      - alert: KVClusterPrefixNearlyFull
+        expr: max by (namespace, kvcluster) (kvnode_prefix_quota_used_ratio{job="kvnode"}) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A prefix is near its quota, or has reached it.
+          description: "A prefix in {{ $labels.namespace }}/{{ $labels.kvcluster }} uses {{ $value | humanizePercentage }} of its quota. `kvctl quota usage` names it."
       - alert: KVClusterDiskNearlyFull
         expr: min by (namespace, kvcluster, pod) (kvnode_disk_free_bytes{job="kvnode"} < 2 * kvnode_disk_reserve_bytes{job="kvnode"})
         for: 10m

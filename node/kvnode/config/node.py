@@ -108,7 +108,9 @@ class NodeConfig:
         "false", "When the data nears the quota, compact the oldest revisions instead of refusing writes."
     )
     quota_compaction_min_revisions: int = flag(
-        "100", "Revisions that --quota-compaction keeps, even if the quota is full.", at_least="0"
+        "100",
+        "Revisions that --quota-compaction keeps, unless deleted keys in them fill the quota.",
+        at_least="0",
     )
     nospace_auto_disarm: bool = flag(
         "true", "Clear the NOSPACE alarm when there is enough room again. If false, clear it by hand."

@@ -7,9 +7,10 @@ from typing import Final, NamedTuple
 
 from kvnode.backup.changes import Change, Kind, decode_records
 from kvnode.backup.replay import Replay, auth_state
+from kvnode.pb.quota_pb2 import QuotaRules
 
 from kvtools.backup.archive import Archive
-from kvtools.backup.clock import PRECISION_MS
+from kvtools.backup.clock import PRECISION_MS, end_of_second
 from kvtools.backup.notes import Hole, UsersHole
 from kvtools.backup.unproven import DEFAULT_POLL_MS, Interruptions
 from kvtools.backup.users import may_withdraw_access, period_of_change
@@ -40,6 +41,7 @@ class Cut:
         #: Those of version 0.2.0, up to the point.
         self.interruptions = Interruptions(window.snapshot.revision, window.first_time_ms)
         self._is_past = self._is_unclaimed = False
+        self._later_quotas: list[Change] = []
         self._later_polls: list[_Poll] = []
         #: Whether the change that `settle_users` couldn't place may have taken somebody's access away.
         self.may_revive_access = False
@@ -54,6 +56,7 @@ class Cut:
             if (revision and change.revision > revision) or (time_ms and change.time_ms > time_ms):
                 self._is_past = True
                 self._look_ahead(change, changes)
+                yield from self._quotas_polled_late()
                 return
             if change.kind is Kind.PROGRESS:
                 self._poll_ms = max(change.time_ms - self._progress.time_ms, DEFAULT_POLL_MS)
@@ -85,8 +88,8 @@ class Cut:
                     if is_later
                     else UsersHole(since.time_ms, users.time_ms, since.revision, users.revision)
                 )
-            if not self._includes(period.to_revision, period.to_ms, replay):
-                return period if self._includes(period.from_revision, period.from_ms + 1, replay) else None
+            if not self._includes(period.to_revision, period.to_ms):
+                return period if self._includes(period.from_revision, period.from_ms + 1) else None
             replay.replace_users(records)
         return None
 
@@ -107,11 +110,18 @@ class Cut:
     def is_just_before_writes(self, replay: Replay) -> bool:
         return any(poll.progress.revision > replay.revision for poll in self._later_polls)
 
-    def _includes(self, revision: int, time_ms: int, replay: Replay) -> bool:
-        """Return whether the point has a change of users that came after this revision."""
-        if revision == replay.revision and self._point.time_ms is not None:
+    def _quotas_polled_late(self) -> Iterator[Change]:
+        """Yield the quotas that changed before the point but were polled after it."""
+        for change in self._later_quotas:
+            rules = QuotaRules.FromString(change.data)
+            if self._includes(rules.revision, end_of_second(rules.time_ms or change.time_ms)):
+                yield self._last._replace(kind=Kind.QUOTAS, data=change.data)
+
+    def _includes(self, revision: int, time_ms: int) -> bool:
+        """Return whether the point has a change of users or quotas that came after this revision."""
+        if revision == self._last.revision and self._point.time_ms is not None:
             return time_ms <= self._point.time_ms
-        return revision <= replay.revision
+        return revision <= self._last.revision
 
     def _read(self) -> Iterator[Change]:
         """Yield the changes that the snapshot may lack."""
@@ -143,6 +153,8 @@ class Cut:
         for change in chain([first], rest):
             if change.kind is Kind.USERS:
                 users = change
+            elif change.kind is Kind.QUOTAS:
+                self._later_quotas.append(change)
             elif change.kind is Kind.ALL_LEASES:
                 has_restarted |= not self._later_polls
             elif change.kind is Kind.PROGRESS:

@@ -1,8 +1,8 @@
 """Makes the stream of changes from any server with etcd's API.
 
-A watch of all keys gives the revisions.  Leases, users and the compaction mark have no revision, so they are
-polled.  The result of a poll enters the stream after all revisions that preceded the poll.  So a lease never
-ends before its keys are deleted.
+A watch of all keys gives the revisions.  Leases, users, quotas and the compaction mark have no revision, so
+they are polled.  The result of a poll enters the stream after all revisions that preceded the poll.  So a
+lease never ends before its keys are deleted.
 
 An ordinary client reconnects silently, possibly to another history.  So give the reader a pinned client that
 has passed `continuity.check`.
@@ -20,6 +20,7 @@ from kvclient.client import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import everything
 from kvclient.methods import ROLE_LIST, USER_LIST
+from kvclient.quotas import NoQuotasError
 from kvclient.watch import WatchBatch, Watcher
 from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Kind, encode_events, encode_leases, encode_records
 from kvnode.backup.replay import auth_state
@@ -107,6 +108,12 @@ class ChangeReader:
         self._is_poll_due = asyncio.Event()
         self._wants_whole = True
         self._compact_revision = 0
+        #: Whether the stream may have QUOTAS.  A cluster below feature level 2 would refuse them.
+        self.tells_quotas = True
+        #: The rules that the receiver has, or None if that is unknown.
+        self.told_quotas: bytes | None = b""
+        #: Whether the last poll found rules, or None if the server knows no quotas.
+        self.has_quotas: bool | None = False
 
     async def changes(self, *, prev_kv: bool = False) -> AsyncGenerator[Change, None]:
         """Yield changes without end.  The server holds back what the caller doesn't take.
@@ -227,10 +234,22 @@ class ChangeReader:
         found = []
         if (records := await self._changed_users(is_whole)) is not None:
             found.append((Kind.USERS, encode_records(records)))
+        if (rules := await self._quotas()) != self.told_quotas and self.tells_quotas and rules is not None:
+            self.told_quotas = rules
+            found.append((Kind.QUOTAS, rules))
         if (mark := await self._compaction_mark()) > self._compact_revision:
             self._compact_revision = mark
             found.append((Kind.COMPACTION, mark.to_bytes(8, "big", signed=True)))
         return found
+
+    async def _quotas(self) -> bytes | None:
+        if self.has_quotas is not None:
+            with suppress(NoQuotasError):
+                found = await self._client.quotas.list()
+                self.has_quotas = bool(found.rules)
+                return found.SerializeToString()
+        self.has_quotas = None
+        return None
 
     async def _changed_users(self, is_whole: bool) -> dict[bytes, bytes] | None:
         """Return the records about users and roles if they may have changed."""

@@ -5,6 +5,7 @@ from collections import deque
 from contextlib import aclosing
 from typing import Final
 
+from kvclient.follow.errors import FollowError
 from kvnode.backup.changes import Change, Kind
 from kvnode.pb.follow_pb2 import FollowRequest
 
@@ -65,6 +66,18 @@ class Feed:
     def close(self) -> None:
         self._is_closed = True
         self._wake()
+
+    def allow_quotas(self) -> None:
+        """Copy the source's quotas from now on, because the cluster has their feature level."""
+        self._reader.tells_quotas = True
+
+    def check_quotas(self) -> None:
+        """Raise `FollowError` if a switch would lose the source's quotas."""
+        if self._reader.has_quotas and not self._reader.tells_quotas:
+            raise FollowError(
+                "the source has quotas for prefixes, and this cluster needs feature level 2 for them;"
+                " upgrade it, or delete them with `kvctl quota delete`"
+            )
 
     def compacted(self, revision: int) -> None:
         """Compact the cluster like the source, without waiting for a poll to find out."""

@@ -237,6 +237,7 @@ class Follower:
         reader = ChangeReader(
             source, status.state.source_id, revision, poll_s=_POLL_S, auth=auth, scratch=self._scratch
         )
+        reader.tells_quotas, reader.told_quotas = status.has_level_2, None
         if status.has_level_2:
             await proof.note(steps, revision)
         feed = self._passing.feed = Feed(reader, steps, revision)
@@ -265,7 +266,10 @@ class Follower:
         proof.has_users, self._pause_s = True, _FIRST_RETRY_S
         log.info("following at revision %d", feed.revision)
         for look in count():
-            state = (await self._status()).state
+            status = await self._status()
+            state = status.state
+            if status.has_level_2:
+                feed.allow_quotas()
             if self._is_source_stopped or look % _LOOKS_PER_FENCE_CHECK == 0:
                 await self._look_for_fences(source, state)
             if state.fence_id not in (0, state.switch_id):

@@ -65,6 +65,7 @@ class Switch:
         fence = Fence(source, state.switch_id, self._raised)
         await fence.check_in_charge()
         await feed.sync(is_whole=True)
+        feed.check_quotas()
         compares_again = False
         if not state.skips_hash:
             took_s = await compare(source, steps.target, feed)
@@ -87,6 +88,7 @@ class Switch:
                 # In this order, because a poll keeps the leases that revisions after its start have used.
                 await feed.reach(revision)
                 await feed.sync()
+                feed.check_quotas()
                 if compares_again and await compare(source, steps.target, feed) is None:
                     raise FollowError("the hashes can't be compared, because the compaction marks differ")
                 await fence.confirm(revision)

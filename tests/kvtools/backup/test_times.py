@@ -9,11 +9,14 @@ from pathlib import Path
 import pytest
 from kvclient.client import Client
 from kvnode.backup.changes import Change, Kind
+from kvnode.backup.restore import restore
 from kvnode.etcd_files.opening import open_snapshot
+from kvnode.storage.engines import DiskEngines
 from kvnode.storage.keyspace import user_key
 from kvtest.archives import archiving, caught_up, until
+from kvtest.chaos.quotas import counted_usage
 from kvtest.commands import call_kvctl
-from kvtest.processes import ClusterProcesses
+from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Point, time_text
@@ -227,3 +230,36 @@ async def test_a_lost_file_brings_no_deleted_user_back(
     (advice,) = re.findall(r"Restore the time (\S+),", done.error_text)
     for flags in ([f"--time={advice}"], [f"--revision={revision}", "--allow-earlier-users"]):
         assert f"Restored revision {revision} " in call_kvctl([], *restore, *flags).text
+
+
+async def test_a_point_has_the_quotas_of_its_time_and_their_usage_is_counted_again(
+    client: Client, archive: Archive, tmp_path: Path
+) -> None:
+    await client.quotas.set("limited/", max_keys=1)
+    await client.put("limited/1")
+    await catch_up(client, archive)
+    before = await put(client)
+    await put(client)
+    await client.quotas.set("limited/", max_keys=2)
+    after = (await client.put("limited/2")).header.revision
+    await client.delete("limited/1")
+    await catch_up(client, archive)
+    for revision, limit in ((before, 1), (after, 2)):
+        restored(archive, Point(revision))
+        member = MemberProcess(f"at-{revision}", tmp_path)
+        restore(
+            archive.store.url("restored"),
+            member.data_dir,
+            engines=DiskEngines(),
+            name=member.name,
+            initial_cluster={member.name: [member.peer_url]},
+            initial_cluster_token="restored",
+        )
+        member.start()
+        try:
+            member.wait_serving()
+            async with Client(member.client_url, timeout_s=60) as other:
+                (usage,) = (await counted_usage(other)).usages
+        finally:
+            member.kill()
+        assert usage.rule.max_keys == usage.used_keys == limit

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 
 from kvclient import CompactedError, KvClientError, LeaseNotFoundError, prefix
 from kvclient.aio import Client, Session
@@ -194,6 +194,10 @@ class Load:
             ("from the locks on", KeyRange(b"lock", b"\0")),
         ):
             self._watch_tasks.append(asyncio.create_task(self._watch(name, keys)))
+
+    def add(self, run: Callable[[Client, asyncio.Event], Coroutine[None, None, None]]) -> None:
+        """Start another client. It must end once the event is set."""
+        self._begin(run(self._client(), self._is_ending))
 
     async def first_failure(self) -> None:
         """Wait until a client ends by itself, and raise its error."""

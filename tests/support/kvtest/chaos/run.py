@@ -17,6 +17,7 @@ from kvtest.chaos.clock import Clock
 from kvtest.chaos.cluster import Cluster
 from kvtest.chaos.history import Change, History
 from kvtest.chaos.nemesis import FAULTS, Nemesis
+from kvtest.chaos.quotas import NoisyClient, check_usage
 from kvtest.commands import run_kvctl
 from kvtest.processes import MemberProcess
 from kvtest.workload import eventually
@@ -93,9 +94,11 @@ async def run(settings: Settings) -> Outcome:
     outcome.delay, outcome.has_clock = cluster.network.delay, clock is not None
     load = Load(history, cluster.endpoints, settings.seed, pause_s=settings.pause_s)
     nemesis = Nemesis(cluster, history, settings.seed, settings.directory, list(settings.kinds))
+    noisy = NoisyClient(settings.seed)
     try:
         await cluster.start()
         load.start()
+        load.add(noisy.run)
         try:
             await _until_one_ends(nemesis.run(settings.minutes * 60), nemesis.look_after(), load)
         except (TimeoutError, RuntimeError) as error:
@@ -104,6 +107,8 @@ async def run(settings: Settings) -> Outcome:
         if not outcome.violations:
             outcome.add("clients end", await load.finish_calls())
             await _at_peace(cluster, load, nemesis, outcome)
+            outcome.add("quotas hold", noisy.check(checks.Reference(history.watches)))
+            outcome.counts["writes refused by quotas"] = len(noisy.refused)
     finally:
         await cluster.close()
         history.save(settings.directory)
@@ -156,6 +161,8 @@ async def _at_peace(cluster: Cluster, load: Load, nemesis: Nemesis, outcome: Out
     judge_history(outcome)
     reference = checks.Reference(history.watches)
     await judge_members(cluster.client, [host.member for host in cluster.hosts.values()], revision, outcome)
+    for host in cluster.hosts.values():
+        outcome.add("usage equals a recount", await check_usage(host.member))
     outcome.add("no alarm is left", await _alarms(cluster.client))
     for host in cluster.readers:
         outcome.add("readers are ready again", await _ready(host.member))
@@ -309,7 +316,7 @@ async def _restore(snapshot: Path, directory: Path, reference: checks.Reference)
     member.start()
     try:
         await asyncio.to_thread(member.wait_serving)
-        return await _holds(member, revision, reference.state(revision))
+        return await _holds(member, revision, reference.state(revision)) + await check_usage(member)
     except (TimeoutError, RuntimeError, KvClientError) as error:
         return [f"the snapshot could not be used: {error}"]
     finally:
