@@ -22,6 +22,7 @@ from kvnode.pb.follow_pb2 import FollowState, FollowStatusResponse
 
 from kvtools.ctl.app import LazyGroup, global_options
 from kvtools.ctl.session import CommandFailedError, ask_password, session
+from kvtools.ctl.unused import refuse_options
 from kvtools.ctl.values import DURATION
 
 if TYPE_CHECKING:
@@ -52,6 +53,8 @@ def _source_option(name: str, metavar: str, text: str) -> click.Option:
 def _follow(**params: Any) -> None:
     context = click.get_current_context()
     if context.invoked_subcommand is not None:
+        of_follower = "pass_on", "max_pause", "scratch_dir", "replace_copy_at"
+        refuse_options(of_follower, f"is for the kvctl that follows, not for {context.invoked_subcommand}")
         return
     if not params["from"]:
         raise click.UsageError("give the source's endpoints with --from, or the command status or switch")

@@ -50,6 +50,8 @@ def make_mirror(destination: str, **params: Any) -> None:
     """
     if params["no_dest_prefix"] and params["dest_prefix"]:
         raise click.UsageError("--dest-prefix and --no-dest-prefix can't be used together")
+    if params["dest_password"] and not params["dest_user"]:
+        raise click.UsageError("--dest-password needs --dest-user")
     replacement = params["dest_prefix"] or None
     if params["no_dest_prefix"]:
         replacement = ""

@@ -147,13 +147,16 @@ def _keys(params: dict[str, Any]) -> KeyRange:
     if params["prefix"] and params["from_key"]:
         raise click.UsageError("--from-key and --prefix flags are mutually exclusive")
     key, end = params["key"], params["range_end"]
+    has_end = end is not None and bool(key or end)
+    if has_end and params["prefix"]:
+        raise click.UsageError("unexpected endkey argument with --prefix flag")
+    if has_end and params["from_key"]:
+        raise click.UsageError("unexpected endkey argument with --from-key flag")
+    if not key and end:
+        raise click.UsageError("RANGE_END needs a KEY that isn't empty")
     if not key:
         # The key of a permission can't be empty, so the lowest key is a NUL byte.
         return everything() if params["prefix"] or params["from_key"] else KeyRange(_NUL)
-    if end is not None and params["prefix"]:
-        raise click.UsageError("unexpected endkey argument with --prefix flag")
-    if end is not None and params["from_key"]:
-        raise click.UsageError("unexpected endkey argument with --from-key flag")
     if params["prefix"]:
         return prefix(key)
     if params["from_key"]:

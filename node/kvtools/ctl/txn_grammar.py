@@ -16,6 +16,7 @@ from kvclient.txn import Sign, compare_create, compare_lease, compare_mod, compa
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl import kv
+from kvtools.ctl.unused import refuse_global_options
 from kvtools.ctl.values import BLANKS, split_words, unquote
 
 __all__ = ["Operation", "TransactionText", "parse_compare", "parse_operation"]
@@ -92,7 +93,9 @@ def parse_operation(line: str) -> Operation:
     try:
         # No parent context, because only the request's own options apply inside a transaction.
         # --help would end kvctl with status 0, without running the transaction.
-        params = commands[name].make_context(name, list(arguments), help_option_names=[]).params
+        ctx = commands[name].make_context(name, list(arguments), help_option_names=[])
+        refuse_global_options(ctx)
+        params = ctx.params
         match name:
             case "get":
                 op = rpc_pb2.RequestOp(request_range=kv.range_request(params))

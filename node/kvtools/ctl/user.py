@@ -34,7 +34,9 @@ _interactive_option = click.option(
 def add(name: str, interactive: bool, new_user_password: str, no_password: bool) -> None:
     """Create the user NAME.  You can give the password as NAME:PASSWORD."""
     password: str | None = None
-    if new_user_password and not no_password:
+    if new_user_password and no_password:
+        raise click.UsageError("--new-user-password and --no-password can't be used together")
+    if new_user_password:
         password = new_user_password
     elif not no_password:
         first, separator, rest = name.partition(":")
