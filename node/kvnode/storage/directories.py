@@ -2,9 +2,13 @@
 
 import os
 import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import IO
 
-__all__ = ["TEMPORARY_SUFFIX", "is_directory", "sync_directory", "write_file"]
+__all__ = ["TEMPORARY_SUFFIX", "is_directory", "replacing", "sync_directory", "write_file"]
 
 TEMPORARY_SUFFIX = ".tmp"
 
@@ -26,6 +30,23 @@ def write_file(path: Path, content: bytes) -> None:
         file.flush()
         os.fsync(file.fileno())
     os.replace(temporary, path)
+    sync_directory(path.parent)
+
+
+@contextmanager
+def replacing(path: Path) -> Iterator[IO[bytes]]:
+    """Yield a private file that replaces ``path`` if the block succeeds, and is deleted otherwise."""
+    with tempfile.NamedTemporaryFile(
+        dir=path.parent, prefix=f"{path.name}.", suffix=".part", delete=False
+    ) as file:
+        try:
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+            os.replace(file.name, path)
+        except BaseException:
+            Path(file.name).unlink(missing_ok=True)
+            raise
     sync_directory(path.parent)
 
 

@@ -1,7 +1,6 @@
 """Restores a point from an archive alone.  All calls block."""
 
 import logging
-import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -13,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from kvclient.output.printer import RestoredSnapshot
 from kvnode.backup.changes import Change, decode_changes
 from kvnode.backup.replay import Replay
-from kvnode.storage.directories import sync_directory
+from kvnode.storage.directories import replacing
 from kvnode.storage.errors import SnapshotError
 
 from kvtools.backup.archive import Archive, Progress
@@ -185,18 +184,9 @@ def replay_of(
 
 def _write_file(pieces: Iterable[bytes], path: Path) -> None:
     """Write a snapshot and its SHA-256.  The file gets its name only when it is complete."""
-    descriptor, part = tempfile.mkstemp(dir=path.parent, prefix=f"{path.name}.", suffix=".part")
-    try:
-        with open(descriptor, "wb") as file:
-            digest = sha256()
-            for piece in pieces:
-                digest.update(piece)
-                file.write(piece)
-            file.write(digest.digest())
-            file.flush()
-            os.fsync(descriptor)
-        os.replace(part, path)
-    except BaseException:
-        Path(part).unlink(missing_ok=True)
-        raise
-    sync_directory(path.parent)
+    with replacing(path) as file:
+        digest = sha256()
+        for piece in pieces:
+            digest.update(piece)
+            file.write(piece)
+        file.write(digest.digest())

@@ -12,6 +12,7 @@ from kvclient.output.formats import FORMATS
 from kvclient.output.stdout import flush, for_stderr
 
 from kvtools.ctl.session import CommandFailedError, Session, describe, say
+from kvtools.ctl.unused import refuse_repeats
 from kvtools.ctl.values import DURATION, HEX_ID, REVISION
 
 __all__ = [
@@ -94,7 +95,7 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
             help="Use no TLS for endpoints without https://.  [default: yes, if there are no TLS files]",
         ),
         flag(
-            "--insecure-skip-tls-verify",
+            "--insecure-skip-tls-verify/--no-insecure-skip-tls-verify",
             "skips_verification",
             variable="INSECURE_SKIP_TLS_VERIFY",
             help="Accept server certificates of any CA and for any host, but not expired ones."
@@ -146,8 +147,13 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
             type=click.Choice(FORMATS),
             help="Output format.  [default: simple; some commands print tables on a terminal]",
         ),
-        flag("--hex", "is_hex", variable="HEX", help="Print keys, values and IDs in hexadecimal."),
-        flag("--debug", "is_debug", variable="DEBUG", help="Log what the client does to standard error."),
+        flag("--hex/--no-hex", "is_hex", variable="HEX", help="Print keys, values and IDs in hexadecimal."),
+        flag(
+            "--debug/--no-debug",
+            "is_debug",
+            variable="DEBUG",
+            help="Log what the client does to standard error.",
+        ),
         text(
             "-d",
             "--discovery-srv",
@@ -171,6 +177,9 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
 
 def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
     found = ctx.ensure_object(Session)
+    if param.name == "endpoints" and value and not "".join(value).strip(", \t"):
+        # Probably a shell variable that isn't set.  The default might be another cluster.
+        raise click.UsageError("--endpoints is empty", ctx)
     if value not in (None, ()):
         setattr(found, param.name or "", value)
 
@@ -185,8 +194,11 @@ class KvctlCommand(click.Command):
         super().__init__(name, params=[*self._own_params, *global_options(has_environment=False)], **settings)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        args = without_truth_values(self.params, args)
         try:
-            return super().parse_args(ctx, without_truth_values(self.params, args))
+            if not ctx.resilient_parsing:
+                refuse_repeats(ctx, args)
+            return super().parse_args(ctx, list(args))
         except click.NoSuchOption as error:
             if not error.option_name.startswith("--"):
                 given = next(argument for argument in args if argument.startswith(error.option_name))
@@ -227,6 +239,7 @@ def without_truth_values(params: Sequence[click.Parameter], args: list[str]) -> 
                 result.append(name)
             else:
                 # A flag without an opposite is off if it is missing.
+                result = [earlier for earlier in result if earlier not in flags[name].opts]
                 result += flags[name].secondary_opts[:1]
         else:
             result.append(argument)
@@ -337,9 +350,11 @@ _COMMANDS: Final = {
     "downgrade": ("downgrade:downgrade", "Prepare the cluster for an older version."),
     "elect": ("lock:elect", "Take part in a leader election, or watch it."),
     "endpoint": ("endpoint:endpoint", "Show each member's status, health or hash."),
+    "export": ("export:export", "Write the keys of a prefix to a JSON or YAML file."),
     "get": ("kv:get", "Read a key or a range of keys."),
     "help": ("maintenance:help_", "Print the help of a command."),
     "hashkv": ("dump:hashkv", "Print the hash of a snapshot file or data directory."),
+    "import": ("importing:import_", "Show how a file differs from the cluster, and write its keys."),
     "lease": ("lease:lease", "Grant, renew, list and revoke leases."),
     "lock": ("lock:lock", "Hold a lock while a command runs."),
     "log": ("dump:log", "Print the Raft log in a member's data directory."),

@@ -1,6 +1,5 @@
 """rollback, and backup undelete."""
 
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -22,20 +21,12 @@ from kvtools.ctl.archive_options import (
     with_point,
 )
 from kvtools.ctl.rollback_job import Job
+from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
 
 __all__ = ["rollback", "undelete"]
 
-_WORDS = {
-    Outcome.MISSING: "put back",
-    Outcome.OVERWRITTEN: "overwritten",
-    Outcome.REMOVED: "removed",
-    Outcome.UNCHANGED: "unchanged",
-    Outcome.LEASE_ENDED: "left out because the lease has ended",
-    Outcome.CHANGED: "changed meanwhile",
-    Outcome.REFUSED: "refused",
-}
 _OTHER_HISTORY = click.option(
     "--allow-other-history",
     is_flag=True,
@@ -151,23 +142,12 @@ def undelete(
         text, revision=past.revision, keys=job.counts.total(), put_back=job.writes, dry_run=not applies
     )
     refused = job.counts[Outcome.REFUSED]
-    _fail_for(job, [f"the cluster has refused {refused} of the keys"] if refused else [])
+    fail_for(job, [f"the cluster has refused {refused} of the keys"] if refused else [])
 
 
 def _confirm(job: Job, prefix: str, past: Past, *, asks: bool) -> None:
-    if count := job.removed_with_lease:
-        text = f"this removes keys that have a lease ({count}). They may be locks that programs still hold"
-        click.echo(f"Warning: {text}", err=True)
-    if asks:
-        what = repr(prefix) if prefix else "ALL keys"
-        click.echo(
-            f"Roll {what} back to revision {past.revision} ({_tally(job)})? [y/N] ", nl=False, err=True
-        )
-        answer = sys.stdin.buffer.readline()
-        if not (answer and sys.stdin.isatty()):
-            click.echo(err=True)
-        if answer.strip().lower() not in (b"y", b"yes"):
-            raise CommandFailedError("nothing was written" + ("" if answer else ". In a script, add --yes"))
+    what = repr(prefix) if prefix else "ALL keys"
+    confirm(job, f"Roll {what} back to revision {past.revision} ({_tally(job)})?" if asks else None)
     # Said now, because a killed process can't say it, and `--to 10m` will mean another time.
     options = f"--revision {past.revision} --keep-changes-after {job.seen_revision}"
     if past.generation:
@@ -195,24 +175,8 @@ def _report(job: Job, revision: int, *, is_dry_run: bool) -> None:
         problems.append(
             f"the rollback is incomplete: see the keys shown as changed, refused or lease-ended ({left})"
         )
-    _fail_for(job, problems)
-
-
-def _fail_for(job: Job, problems: list[str]) -> None:
-    """Fail if there are problems, or if the job may have undone somebody's deletion."""
-    if job.is_in_doubt:
-        problems.append(
-            f"the changes after revision {job.seen_revision} were compacted, so keys that"
-            " others have deleted meanwhile may be back: check those shown as missing"
-        )
-    if job.maybe_back:
-        problems.append(
-            f"keys that others have deleted meanwhile may be back: see their lines ({job.maybe_back})"
-        )
-    if problems:
-        raise CommandFailedError("; ".join(problems))
+    fail_for(job, problems)
 
 
 def _tally(job: Job) -> str:
-    parts = [f"{job.counts[outcome]} {words}" for outcome, words in _WORDS.items() if job.counts[outcome]]
-    return ", ".join(parts) or "the prefix has no keys, and had none"
+    return tally(job, missing="put back") or "the prefix has no keys, and had none"

@@ -1,10 +1,10 @@
-"""What `kvctl rollback` and `kvctl backup undelete` share: the phases of a run, and the line for each key."""
+"""What `kvctl rollback`, `import` and `backup undelete` share: the phases, and the line for each key."""
 
 import json
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Iterable
-from contextlib import ExitStack, aclosing
+from contextlib import ExitStack, aclosing, nullcontext
 from pathlib import Path
 
 import click
@@ -21,7 +21,9 @@ from kvtools.backup.rollback.plan import WRITES, Mode, Outcome, Step, plan
 from kvtools.backup.rollback.rounds import Rounds, status_of
 from kvtools.backup.rollback.sources import Past, Version, from_archive, from_history
 from kvtools.backup.rollback.spool import Spool
+from kvtools.backup.rollback.writer import refusal_of
 from kvtools.changes.continuity import Break, Cause
+from kvtools.ctl.key_progress import key_progress
 from kvtools.ctl.rollback_link import Link
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
@@ -36,6 +38,8 @@ class Job(ExitStack):
         super().__init__()
         self._prefix, self._mode, self._scratch = as_bytes(prefix), mode, scratch
         self._shows_values = shows_values
+        self._shows_difference = mode not in (Mode.UNDELETE, Mode.OVERWRITE)
+        self._largest_put: Step | None = None
         with ExitStack() as opened:
             self._versions = opened.enter_context(Spool[Version](scratch))
             # Plain tuples, because pickling named ones takes several times as long.
@@ -91,10 +95,12 @@ class Job(ExitStack):
             async with aclosing(batches):
                 async for steps in batches:
                     self._record(steps)
+                    report(self.counts.total())
             await status_of(client, self._prefix, self._link.start)
 
         try:
-            self._link.run(work)
+            with key_progress("comparing") as report:
+                self._link.run(work)
         except CompactedError:
             raise CommandFailedError(
                 f"revision {self.seen_revision} was compacted before all keys were compared with it."
@@ -108,6 +114,13 @@ class Job(ExitStack):
     def check_writable(self) -> None:
         """Refuse an endpoint on which `write` couldn't keep its promises."""
         self._link.refuse_proxy()
+
+    def oversized_put(self) -> Step | None:
+        """Return the plan's largest put with the reason, if the cluster would refuse it."""
+        if (step := self._largest_put) is None:
+            return None
+        reason = self._link.run(lambda client: refusal_of(client, step))
+        return step._replace(reason=reason) if reason else None
 
     def write(self, *, was_shown: bool) -> None:
         """Print what happens to each key.  If the plan ``was_shown``, print only where it fails."""
@@ -124,9 +137,12 @@ class Job(ExitStack):
                     self._count(steps)
                     self.maybe_back += sum(step.outcome is Outcome.CHANGED for step in steps if step.reason)
                     self._print(step for step in steps if not (was_shown and step.outcome in WRITES))
+                    if report:
+                        report(self.writes)
             self.is_in_doubt = rounds.deletions.has_gap and self.counts[Outcome.MISSING] > 0
 
-        self._link.run(work)
+        with key_progress("writing", self.writes) if was_shown else nullcontext() as report:
+            self._link.run(work)
 
     def _count(self, steps: list[Step]) -> None:
         self.counts.update(step.outcome for step in steps)
@@ -134,9 +150,12 @@ class Job(ExitStack):
 
     def _record(self, steps: list[Step]) -> None:
         self._count(steps)
-        if self._mode is Mode.ROLLBACK:
+        if self._shows_difference:
             steps = [step for step in steps if step.outcome is not Outcome.UNCHANGED]
             self.removed_with_lease += sum(step.outcome is Outcome.REMOVED for step in steps if step.lease_id)
+        kinds = Outcome.MISSING, Outcome.OVERWRITTEN
+        puts = (step for step in (*steps, self._largest_put) if step and step.outcome in kinds)
+        self._largest_put = max(puts, key=lambda step: 2 * len(step.key) + len(step.value), default=None)
         self._steps.append(list(map(tuple, steps)))
 
     def _print(self, steps: Iterable[Step]) -> None:
@@ -153,7 +172,7 @@ class Job(ExitStack):
     def _shown(self, step: Step) -> dict[str, bytes]:
         if not self._shows_values:
             return {"key": step.key}
-        if self._mode is Mode.ROLLBACK and step.outcome is Outcome.OVERWRITTEN:
+        if self._shows_difference and step.outcome is Outcome.OVERWRITTEN:
             return {"key": step.key, "present_value": step.seen_value, "value": step.value}
         return {"key": step.key, "value": step.value}
 

@@ -523,7 +523,7 @@ def test_flags_accept_a_value_before_and_after_the_command(kvctl: Kvctl, space: 
     ok(kvctl("put", space + "k", "v"))
     args = ("--hex=true", "--insecure-transport=true", "get", space + "k", "--print-value-only=true")
     assert ok(kvctl(*args)) == "\\x76\n"
-    assert ok(kvctl("--hex", "get", space + "k", "--hex=false", "--print-value-only")) == "\\x76\n"
+    assert ok(kvctl("--hex", "get", space + "k", "--hex=false", "--print-value-only")) == "v\n"
 
 
 def test_protobuf_output_is_the_response_message(kvctl: Kvctl, space: str) -> None:

@@ -1,12 +1,13 @@
-"""kvctl takes its standard input whole, or refuses it."""
+"""kvctl takes its input whole, or refuses it."""
 
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from kvtest.commands import Finished, call_kvctl
+from kvtest.commands import Finished, call_kvctl, run_kvctl
 from kvtest.processes import ClusterProcesses
 
 Kvctl = Callable[..., Finished]
@@ -28,6 +29,7 @@ def test_a_unicode_space_is_part_of_a_key(kvctl: Kvctl, space: str) -> None:
         (b'\ndel "unclear"uncles\n\n\n', "a space must follow the closing quote"),
         ("\ndel unclear \u00a0\n\n\n".encode(), "looks like a space"),
         (b"\ndel unclear --help\n\n\n", "No such option"),
+        (b"\ndel unclear --user=other\n\n\n", "--user belongs on kvctl's own command line"),
         (b'value("unclear")=="v"\n\n\ndel unclear\n\n', "malformed comparison"),
         ("\ndel unclear\n\n\n".encode("utf-16"), "UTF-16"),
     ],
@@ -61,6 +63,47 @@ def test_a_transaction_ends_while_its_pipe_is_open(single: ClusterProcesses, res
 def test_an_unclear_password_is_refused(kvctl: Kvctl, name: str, text: bytes, reason: str) -> None:
     assert reason in kvctl("user", "add", name, "--interactive=false", stdin=text).error_text
     assert "nobody" not in kvctl("user", "list").text
+
+
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ("get k --endpoints ''", "--endpoints is empty"),
+        ("member update 1 --peer-urls http://a:1 --peer-urls http://b:1", "give --peer-urls once"),
+        ("import - -y --prefix a --prefix b", "only one --prefix"),
+        ("user add nobody --no-password --new-user-password=x", "can't be used together"),
+        ("role grant-permission nobody read '' m --prefix", "unexpected endkey"),
+        ("role grant-permission nobody read '' m", "RANGE_END needs a KEY"),
+        ("watch -i --prefix", "--prefix belongs on the line"),
+        ("watch -i -- true", "the command belongs on the line"),
+        ("migrate --max-pause 1s switch", "--max-pause is for the kvctl that follows"),
+        ("defrag --wal-dir .", "--wal-dir needs --data-dir"),
+        ("defrag --data-dir . --cluster", "--cluster can't be used"),
+        ("make-mirror unix:none --dest-password x", "needs --dest-user"),
+        ("backup restore . --snapshot-file s --name m1", "--name needs --data-dir"),
+    ],
+)
+def test_an_argument_that_would_have_no_effect_is_refused(
+    kvctl: Kvctl, command: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = kvctl(*shlex.split(command))
+    assert reason in done.error_text
+    assert done.code == 128
+
+
+def test_false_turns_a_flag_off(kvctl: Kvctl, space: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    kvctl("put", space + "k", "v")
+    assert kvctl("del", space, "--prefix", "--prefix=false").text == "0\n"
+    monkeypatch.setenv("ETCDCTL_HEX", "true")
+    assert kvctl("get", space + "k", "--print-value-only").text == "\\x76\n"
+    assert kvctl("get", space + "k", "--print-value-only", "--hex=false").text == "v\n"
+
+
+def test_the_lines_of_an_interactive_watch_are_taken_whole(single: ClusterProcesses) -> None:
+    done = run_kvctl(single.endpoints, "watch", "-i", stdin="progress k\nwatch k --hex\n".encode("utf-8-sig"))
+    assert "progress takes no arguments" in done.error_text
+    assert "--hex belongs on kvctl's own command line" in done.error_text
 
 
 def test_a_password_is_its_whole_line(tmp_path: Path) -> None:

@@ -22,6 +22,10 @@ class Mode(Enum):
     OVERWRITE = auto()
     #: Also put back their old leases, and remove newer keys.
     ROLLBACK = auto()
+    #: Write the keys of a file.  Keys that exist keep their leases.
+    IMPORT = auto()
+    #: Also remove the keys that the file doesn't have.  Those with a lease stay: they belong to a program.
+    PRUNE = auto()
 
 
 class Outcome(StrEnum):
@@ -88,7 +92,8 @@ def decide(old: KeyValue, now: KeyValue | None, mode: Mode) -> Step:
         return Step(Outcome.UNCHANGED, old.key, value, old.lease)
     if mode is Mode.UNDELETE:
         return Step(Outcome.CHANGED, old.key, value, old.lease)
-    return Step(Outcome.OVERWRITTEN, old.key, value, old.lease, now.mod_revision, now.value)
+    lease_id = now.lease if mode in (Mode.IMPORT, Mode.PRUNE) else old.lease
+    return Step(Outcome.OVERWRITTEN, old.key, value, lease_id, now.mod_revision, now.value)
 
 
 async def check_leases(client: Client, steps: list[Step]) -> list[Step]:
@@ -121,7 +126,7 @@ class _Join:
             if self._old is not None and self._old.key == key:
                 yield decide(self._old, now, self._mode)
                 self._old = next(self._past, None)
-            elif self._mode is Mode.ROLLBACK:
+            elif self._mode is Mode.ROLLBACK or (self._mode is Mode.PRUNE and not now.lease):
                 yield Step(Outcome.REMOVED, key, now.value, now.lease, now.mod_revision)
 
     def missing(self, before: bytes | None = None) -> Iterator[Step]:

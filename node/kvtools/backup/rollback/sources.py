@@ -4,7 +4,7 @@ import asyncio
 import heapq
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing, suppress
-from itertools import chain, groupby, pairwise
+from itertools import chain, groupby
 from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -23,17 +23,13 @@ from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, split_revision
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Point, Window
 from kvtools.backup.restoring import replayed
-from kvtools.backup.rollback.spool import Spool, batched
+from kvtools.backup.rollback.spool import ITEM_BYTES, RUN_BYTES, Spool
 
 __all__ = ["Past", "Version", "from_archive", "from_history", "latest_versions", "read_prefix"]
 
 #: A key and its serialized pair, which is empty for a deletion.
 Version = tuple[bytes, bytes]
 
-#: So much is sorted in memory at a time.
-_RUN_BYTES: Final = 32 << 20
-#: What Python needs for a version besides its bytes.
-_VERSION_BYTES: Final = 200
 #: A server may count all keys before it sends the first ones.
 _READ_TIMEOUT_S: Final = 60.0
 _MAX_PAGE_KEYS: Final = 1000
@@ -84,15 +80,11 @@ async def from_history(client: Client, revision: int, prefix: bytes, spool: Spoo
 
 
 def latest_versions(
-    versions: Iterable[Version], spool: Spool[Version], run_bytes: int = _RUN_BYTES
+    versions: Iterable[Version], spool: Spool[Version], run_bytes: int = RUN_BYTES
 ) -> Iterator[Version]:
     """Read all versions now, and return the last one of each key, in key order: an external merge sort."""
-    bounds = [spool.end]
-    for run in _runs(versions, run_bytes):
-        for batch in batched(sorted(run.items()), lambda version: len(version[1])):
-            spool.append(batch)
-        bounds.append(spool.end)
-    newest_first = [spool.read(start, end) for start, end in pairwise(bounds)][::-1]
+    runs = [spool.append_sorted(run.items(), lambda item: len(item[1])) for run in _runs(versions, run_bytes)]
+    newest_first = [spool.read(*run) for run in reversed(runs)]
     return (next(same) for _, same in groupby(heapq.merge(*newest_first, key=itemgetter(0)), itemgetter(0)))
 
 
@@ -137,7 +129,7 @@ def _runs(versions: Iterable[Version], run_bytes: int) -> Iterator[dict[bytes, b
     run, size_bytes = {}, 0
     for key, record in versions:
         run[key] = record
-        size_bytes += len(key) + len(record) + _VERSION_BYTES
+        size_bytes += len(key) + len(record) + ITEM_BYTES
         if size_bytes >= run_bytes:
             yield run
             run.clear()

@@ -6,9 +6,9 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
-__all__ = ["Spool", "batched"]
+__all__ = ["ITEM_BYTES", "RUN_BYTES", "Spool", "batched"]
 
 T = TypeVar("T")
 
@@ -16,15 +16,25 @@ T = TypeVar("T")
 #: 1.5 MiB.  It has far fewer bytes than that, because other clients' writes wait behind it.
 _BATCH_ITEMS: Final = 128
 _BATCH_BYTES: Final = 256 << 10
+#: So much is sorted in memory at a time.
+RUN_BYTES: Final = 32 << 20
+#: What Python needs for a key and a value besides their bytes.
+ITEM_BYTES: Final = 200
 
 
-def batched(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+def batched(
+    items: Iterable[T],
+    size_of: Callable[[T], int],
+    *,
+    max_items: int | None = _BATCH_ITEMS,
+    max_bytes: int = _BATCH_BYTES,
+) -> Iterator[list[T]]:
     """Yield the items in batches.  A large item is alone in its batch."""
     batch: list[T] = []
     total_bytes = 0
     for item in items:
         size_bytes = size_of(item)
-        if batch and (len(batch) == _BATCH_ITEMS or total_bytes + size_bytes > _BATCH_BYTES):
+        if batch and (len(batch) == max_items or total_bytes + size_bytes > max_bytes):
             yield batch
             batch, total_bytes = [], 0
         batch.append(item)
@@ -51,6 +61,13 @@ class Spool(Generic[T]):
         self._file.seek(0, os.SEEK_END)
         pickle.dump(batch, self._file)
         self.end = self._file.tell()
+
+    def append_sorted(self, run: Iterable[Any], size_of: Callable[[T], int]) -> tuple[int, int]:
+        """Append one run of a merge sort, and return its bounds for `read`."""
+        start = self.end
+        for batch in batched(sorted(run), size_of):
+            self.append(batch)
+        return start, self.end
 
     def read(self, start: int = 0, end: int | None = None) -> Iterator[T]:
         """Yield the items between two former values of `end`.  Several readers may take turns."""

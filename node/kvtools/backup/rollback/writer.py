@@ -12,16 +12,17 @@ from kvclient.errors import (
     LeaseNotFoundError,
     NoSpaceError,
     PermissionDeniedError,
+    QuotaExceededError,
     was_refused,
 )
 from kvclient.methods import TXN
 from kvclient.txn import compare_lease, compare_mod, compare_value, op_get
-from kvnode.pb.rpc_pb2 import Compare, TxnRequest
+from kvnode.pb.rpc_pb2 import Compare, TxnRequest, TxnResponse
 from kvnode.status import StatusCode
 
 from kvtools.backup.rollback.plan import WRITES, Outcome, Step
 
-__all__ = ["Sent", "write", "write_batch"]
+__all__ = ["Sent", "refusal_of", "write", "write_batch"]
 
 #: So many transactions are under way at a time.  A member answers several at once, and needs more to work on
 #: while this program builds the next ones.
@@ -89,6 +90,18 @@ async def write_batch(
     return await write_batch(client, steps[:half], written) + await write_batch(client, steps[half:], written)
 
 
+async def refusal_of(client: Client, step: Step) -> str:
+    """Return why the step is beyond the cluster's limits, if it is.  This changes no key."""
+    never = step._replace(seen_revision=-1, lease_id=0)
+    try:
+        await _commit(client, _request([never]))
+    except KvClientError as error:
+        if not _depends_on_batch(error, [never]):
+            raise
+        return error.text
+    return ""
+
+
 def _request(writes: list[Step]) -> TxnRequest:
     # Built in place, because the functions of kvclient.txn would copy each value twice more.
     request, by_mod, removed = TxnRequest(), Compare.MOD, Outcome.REMOVED
@@ -107,13 +120,23 @@ def _request(writes: list[Step]) -> TxnRequest:
 async def _commit(client: Client, request: TxnRequest, retries: int = _RETRIES) -> int:
     """Return the transaction's revision, or 0 if a comparison has failed."""
     try:
-        response = await client.call(TXN, request)
+        response = await _send_within_rates(client, request)
         return response.header.revision if response.succeeded else 0
     except KvClientError as error:
         if not (error.is_maybe_applied and retries):
             raise
     # If the first one was applied, the comparisons of this one fail.
     return await _commit(client, request, retries - 1)
+
+
+async def _send_within_rates(client: Client, request: TxnRequest) -> TxnResponse:
+    while True:
+        try:
+            return await client.call(TXN, request)
+        except QuotaExceededError as error:
+            if error.retry_s is None:
+                raise
+            await asyncio.sleep(error.retry_s)
 
 
 async def _are_done(client: Client, writes: list[Step]) -> bool:

@@ -1,0 +1,100 @@
+"""export."""
+
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import aclosing, contextmanager, nullcontext, suppress
+from pathlib import Path
+from shutil import copymode
+
+import click
+from kvclient.client import Client
+from kvclient.keys import as_bytes
+from kvclient.output.printer import UnsupportedFormatError
+from kvclient.pinned import pinned
+from kvnode.pb.kv_pb2 import KeyValue
+from kvnode.storage.directories import replacing
+
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.key_progress import key_progress
+from kvtools.ctl.session import CommandFailedError, session
+from kvtools.ctl.values import REVISION, TIME
+from kvtools.keyfiles.entries import Format
+from kvtools.keyfiles.export import export_keys, present_revision
+from kvtools.keyfiles.reading import format_of
+
+__all__ = ["export"]
+
+
+@click.command("export", cls=KvctlCommand)
+@click.argument("prefix")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
+@click.option(
+    "--format", "file_format", type=click.Choice(["json", "yaml"]), help="[default: by FILE's name, or json]"
+)
+@click.option(
+    "--rev", type=REVISION, default=0, help="Read the keys as of this revision.  0 means the latest."
+)
+@click.option(
+    "--at", type=TIME, help="Read the keys as of this time, such as 14:02, or 10m for ten minutes ago."
+)
+@click.option("--skip-leased", is_flag=True, help="Leave out keys that have a lease, such as locks.")
+def export(
+    prefix: str, file: str, file_format: Format | None, rev: int, at: int | None, skip_leased: bool
+) -> None:
+    """Write the keys that begin with PREFIX to FILE or to standard output, for `kvctl import`.
+
+    All keys are read at one revision.  FILE is replaced only when the export is complete.
+    """
+    if at is not None and rev:
+        raise click.UsageError("--at and --rev can't be used together")
+    if session().write_out not in (None, "simple", "json") or session().is_hex:
+        raise UnsupportedFormatError("kvctl export writes only --format json or --format yaml")
+    start, chosen = as_bytes(prefix), file_format or format_of(file) or "json"
+    counts = Counter[str]()
+
+    def includes(pair: KeyValue) -> bool:
+        counts["leased" if pair.lease else "permanent"] += 1
+        return not (skip_leased and pair.lease)
+
+    async def copy(any_member: Client) -> int:
+        await present_revision(any_member, start)  # finds a member that answers
+        # On a second connection, the same revision might belong to a cluster that was restored meanwhile.
+        async with pinned(any_member) as client:
+            revision = rev if at is None else await client.history.revision_at(max(at, 0) / 1000)
+            revision = revision or await present_revision(client, start)
+            pieces = export_keys(
+                client, start, chosen, revision=revision, on_progress=report, includes=includes
+            )
+            async with aclosing(pieces):
+                async for piece in pieces:
+                    write(piece)
+        return revision
+
+    bar = nullcontext() if file == "-" and sys.stdout.isatty() else key_progress("exporting")
+    with _output(file) as write, bar as report:
+        revision = session().run(copy)
+    count = counts["permanent"] if skip_leased else counts.total()
+    click.echo(f"Exported {count} {'key' if count == 1 else 'keys'} at revision {revision}.", err=True)
+    if counts["leased"] and not skip_leased:
+        click.echo(
+            f"Warning: some have a lease ({counts['leased']}), and an import would create them without one."
+            " --skip-leased leaves them out",
+            err=True,
+        )
+
+
+@contextmanager
+def _output(name: str) -> Iterator[Callable[[bytes], object]]:
+    path = Path(name)
+    if name == "-" or (path.exists() and not path.is_file()):
+        with click.open_file(name, "wb") as stream:
+            yield stream.write
+            stream.flush()
+    elif not path.parent.is_dir():
+        raise CommandFailedError(f"the directory {path.parent} does not exist")
+    else:
+        with replacing(path.resolve()) as file:
+            with suppress(FileNotFoundError):
+                copymode(path, file.name)
+            yield file.write

@@ -1,0 +1,148 @@
+"""import: a rollback to the state that a file describes."""
+
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import click
+from kvclient.errors import KvClientError, PermissionDeniedError
+from kvclient.keys import as_bytes, as_text
+from kvclient.output.printer import UnsupportedFormatError
+
+from kvtools.backup.rollback.plan import Mode, Outcome
+from kvtools.backup.rollback.sources import Past
+from kvtools.backup.rollback.spool import Spool
+from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.archive_options import SCRATCH, print_result
+from kvtools.ctl.rollback_job import Job
+from kvtools.ctl.rollback_report import confirm, fail_for, tally
+from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.ctl.snapshot import progress
+from kvtools.keyfiles.entries import BadFileError, Entry, Format
+from kvtools.keyfiles.reading import SortedEntries, format_of, read_entries
+
+__all__ = ["import_"]
+
+_PIECE_BYTES = 1 << 20
+_EXIT_INVALID_INPUT = 3
+
+
+@click.command("import", cls=KvctlCommand)
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.option("--prefix", metavar="PREFIX", help="Refuse the file if a key doesn't begin with this.")
+@click.option(
+    "--prune", is_flag=True, help="Remove the keys of --prefix that are not in the file and have no lease."
+)
+@click.option("--prune-all", is_flag=True, help="Like --prune, for the whole cluster.")
+@click.option("-y", "--yes", is_flag=True, help="Don't ask before writing.")
+@click.option("--dry-run", is_flag=True, help="Only show the difference.")
+@click.option("--values", "shows_values", is_flag=True, help="Print the values too.")
+@click.option(
+    "--format",
+    "file_format",
+    type=click.Choice(["json", "yaml"]),
+    help="[default: by FILE's name or content]",
+)
+@click.option("--ignore-metadata", is_flag=True, help="Import keys without etcd's leases and Consul's flags.")
+@SCRATCH
+def import_(
+    file: str,
+    prefix: str | None,
+    prune: bool,
+    prune_all: bool,
+    yes: bool,
+    dry_run: bool,
+    shows_values: bool,
+    file_format: Format | None,
+    ignore_metadata: bool,
+    scratch_dir: Path | None,
+) -> None:
+    """Write the keys in FILE to the cluster.  A dash means standard input.
+
+    FILE is from `kvctl export`, `etcdctl get -w json` or `consul kv export`.  This checks the whole file,
+    shows the difference, and asks before it writes.  A key that somebody changes meanwhile is left alone,
+    and the exit status is then 1.
+    """
+    if prune and not prefix:  # An empty one may be a shell variable that isn't set.
+        raise click.UsageError(
+            "--prune needs a --prefix that isn't empty. For the whole cluster, use --prune-all"
+        )
+    if prune_all and prefix is not None:
+        raise click.UsageError("--prune-all and --prefix can't be used together")
+    prune |= prune_all
+    if file == "-" and not (yes or dry_run):
+        raise click.UsageError(
+            "standard input can't be both the file and your answer: add --yes or --dry-run"
+        )
+    if session().write_out not in (None, "simple", "json"):
+        raise UnsupportedFormatError("kvctl import has only the output formats simple and json")
+    name = "standard input" if file == "-" else file
+    try:
+        with Spool[Entry](scratch_dir) as spool:
+            with progress(name) as report:
+                found = read_entries(
+                    _pieces(file, report), file_format or format_of(file), ignores_metadata=ignore_metadata
+                )
+                entries = SortedEntries(found, as_bytes(prefix or ""), spool)
+            scope = (prefix or "") if prune else as_text(entries.common_prefix)
+            with Job(
+                scope, Mode.PRUNE if prune else Mode.IMPORT, scratch_dir, shows_values=shows_values
+            ) as job:
+                job.compare(Past(0, entries.pairs()))
+                job.show()
+                if job.writes and not dry_run:
+                    _write(job, entries, None if yes else f"Import {name} ({_tally(job)})?")
+    except BadFileError as error:
+        raise CommandFailedError(
+            f"{name}, {error}. Nothing was written", exit_code=_EXIT_INVALID_INPUT
+        ) from None
+    except PermissionDeniedError as error:
+        raise CommandFailedError(
+            f"{error.text}. The import must read the whole prefix {scope!r}, and write the keys that differ"
+        ) from None
+    _report(job, is_dry_run=dry_run)
+
+
+def _pieces(name: str, report: Callable[[int, int], None] | None) -> Iterator[bytes]:
+    done_bytes, size_bytes = 0, 0 if name == "-" else os.path.getsize(name)
+    with click.open_file(name, "rb") as file:
+        if file.isatty():
+            say("Type the keys, and press Ctrl-D on an empty line to end them.")
+        while piece := file.read(_PIECE_BYTES):
+            yield piece
+            done_bytes += len(piece)
+            if report:
+                report(done_bytes, max(size_bytes - done_bytes, 0))
+
+
+def _write(job: Job, entries: SortedEntries, question: str | None) -> None:
+    job.check_writable()
+    if step := job.oversized_put():
+        problem = f"the cluster refuses this value of {len(step.value)} bytes ({step.reason})"
+        raise BadFileError(entries.line_of(step.key), problem)
+    confirm(job, question)
+    try:
+        job.write(was_shown=True)
+    except (KvClientError, CommandFailedError, KeyboardInterrupt):
+        click.echo("Some keys may have been written. Repeat the import to write the rest.", err=True)
+        raise
+
+
+def _report(job: Job, *, is_dry_run: bool) -> None:
+    left = job.counts.total() - job.writes - job.counts[Outcome.UNCHANGED]
+    if is_dry_run:
+        text = "This was a dry run"
+    elif left:
+        text = "Partly imported"
+    else:
+        text = "Imported" if job.writes else "Nothing to import"
+    outcomes = {outcome: job.counts[outcome] for outcome in Outcome}
+    print_result(
+        f"{text}: {_tally(job)}.", from_revision=job.seen_revision, outcomes=outcomes, dry_run=is_dry_run
+    )
+    problem = f"the import is incomplete: see the keys shown as changed, refused or lease-ended ({left})"
+    fail_for(job, [problem] if left and not is_dry_run else [])
+
+
+def _tally(job: Job) -> str:
+    return tally(job, missing="added") or "the file has no keys"

@@ -1,0 +1,1 @@
+"""Keys as JSON or YAML files: `export` writes them, and `reading` reads them.  Both work on streams."""

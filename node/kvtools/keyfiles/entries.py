@@ -1,0 +1,59 @@
+"""What the formats share: a file's entries, its errors, and how a string stands for bytes."""
+
+from base64 import b64decode, b64encode
+from typing import Final, Literal
+
+__all__ = [
+    "BINARY",
+    "YAML_END",
+    "YAML_START",
+    "BadFileError",
+    "Entry",
+    "Format",
+    "from_base64",
+    "from_string",
+    "to_string",
+]
+
+Format = Literal["json", "yaml"]
+#: A key, the number of its line, and its value.
+Entry = tuple[bytes, int, bytes]
+
+#: Base64 follows.  This is YAML's tag; in JSON, it is the start of a string.
+BINARY: Final = "!!binary "
+#: Without these lines, half of a YAML export would be valid, and `import --prune` would delete the rest.
+YAML_START: Final = '# kvctl export, complete only with the line "# end"\n'
+YAML_END: Final = "# end\n"
+
+
+class BadFileError(Exception):
+    """A file can't be imported as it is."""
+
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(f"line {line}: {problem}")
+        self.line = line
+
+
+def to_string(data: bytes) -> str:
+    try:
+        if not (text := data.decode()).startswith(BINARY) and "\0" not in text:
+            return text
+    except UnicodeDecodeError:
+        pass
+    return BINARY + b64encode(data).decode()
+
+
+def from_string(text: str, line: int) -> bytes:
+    if text.startswith(BINARY):
+        return from_base64(text.removeprefix(BINARY), line)
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise BadFileError(line, "a \\u escape is only half of a surrogate pair") from None
+
+
+def from_base64(text: str, line: int) -> bytes:
+    try:
+        return b64decode("".join(text.split()), validate=True)
+    except ValueError as error:
+        raise BadFileError(line, f"invalid base64 ({error})") from None

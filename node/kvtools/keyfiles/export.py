@@ -1,0 +1,102 @@
+"""Writes the keys of a prefix as one flat mapping.  The same keys and values always give the same file."""
+
+import re
+from collections.abc import AsyncGenerator, Callable, Iterable
+from contextlib import aclosing
+from json.encoder import encode_basestring
+from typing import Final
+
+from kvclient.client import Client
+from kvclient.keys import prefix as prefix_range
+from kvnode.pb.kv_pb2 import KeyValue
+
+from kvtools.backup.rollback.sources import read_prefix
+from kvtools.keyfiles.entries import BINARY, YAML_END, YAML_START, Format, to_string
+
+__all__ = ["Encoder", "export_keys", "present_revision"]
+
+#: JSON allows these in a string, but YAML doesn't, or editors hide or replace them.
+_INVISIBLE: Final = re.compile(r"[\x7f-\xa0\u200b\u2028-\u202e\u2066-\u2069\ufeff\ufffe\uffff]")
+#: Every YAML parser takes this for a string without quotes.
+_PLAIN: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z/][\w./-]*", re.I | re.ASCII)
+#: A block would lose these when an editor trims lines, or would need an indentation indicator.
+_UNFIT_FOR_BLOCK: Final = re.compile(r"\A\s| $|\n\n\Z", re.MULTILINE)
+#: YAML parsers look only 1024 bytes ahead for a key's colon, and a character has up to four.
+_SIMPLE_KEY_CHARACTERS: Final = 250
+
+
+async def export_keys(
+    client: Client,
+    prefix: bytes,
+    file_format: Format,
+    *,
+    revision: int = 0,
+    on_progress: Callable[[int], None] | None = None,
+    includes: Callable[[KeyValue], bool] | None = None,
+) -> AsyncGenerator[bytes, None]:
+    """Yield the file in pieces.  If the cluster refuses the read, this raises before the first one.
+
+    Args:
+        revision: 0 means the present one.
+        on_progress: Called with the number of keys so far.
+        includes: Chooses the keys.
+    """
+    encoder = Encoder(file_format)
+    revision = revision or await present_revision(client, prefix)
+    async with aclosing(read_prefix(client, prefix, revision)) as pages:
+        async for page in pages:
+            yield encoder.encode(filter(includes, page.kvs) if includes else page.kvs)
+            if on_progress:
+                on_progress(encoder.count)
+    yield encoder.end()
+
+
+async def present_revision(client: Client, prefix: bytes) -> int:
+    return (await client.range(prefix_range(prefix).key, count_only=True)).header.revision
+
+
+class Encoder:
+    """Turns pairs into the pieces of one file."""
+
+    def __init__(self, file_format: Format) -> None:
+        self._is_json = file_format == "json"
+        self.count = 0
+
+    def encode(self, pairs: Iterable[KeyValue]) -> bytes:
+        entry = _json_entry if self._is_json else _yaml_entry
+        entries = [entry(to_string(pair.key), to_string(pair.value)) for pair in pairs]
+        if entries and not self.count:
+            entries[0] = "{" + entries[0].removeprefix(",") if self._is_json else YAML_START + entries[0]
+        self.count += len(entries)
+        return "".join(entries).encode()
+
+    def end(self) -> bytes:
+        if not self.count:
+            return b"{}\n"
+        return b"\n}\n" if self._is_json else YAML_END.encode()
+
+
+def _json_entry(key: str, value: str) -> str:
+    return f",\n  {_quoted(key)}: {_quoted(value)}"
+
+
+def _yaml_entry(key: str, value: str) -> str:
+    name = _scalar(key)
+    if len(name) > _SIMPLE_KEY_CHARACTERS:
+        name = f"? {name}\n"
+    if "\n" in value and value.replace("\n", "").isprintable() and not _UNFIT_FOR_BLOCK.search(value):
+        block = "".join(f"  {line}\n" if line else "\n" for line in value.splitlines())
+        return f"{name}: |\n{block}" if value.endswith("\n") else f"{name}: |-\n{block}"
+    return f"{name}: {_scalar(value)}\n"
+
+
+def _scalar(text: str) -> str:
+    if text.startswith(BINARY) or _PLAIN.fullmatch(text):
+        return text
+    if ('"' in text or "\\" in text) and text.isprintable():  # such as JSON, which escapes would obscure
+        return "'" + text.replace("'", "''") + "'"
+    return _quoted(text)
+
+
+def _quoted(text: str) -> str:
+    return _INVISIBLE.sub(lambda found: f"\\u{ord(found[0]):04x}", encode_basestring(text))

@@ -1,0 +1,101 @@
+"""Finds a file's encoding and format, checks its entries, and sorts them on disk."""
+
+import codecs
+import heapq
+import io
+import json
+import os
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Final
+
+from kvnode.pb.kv_pb2 import KeyValue
+
+from kvtools.backup.rollback.spool import ITEM_BYTES, RUN_BYTES, Spool, batched
+from kvtools.keyfiles.entries import BadFileError, Entry, Format, to_string
+from kvtools.keyfiles.from_json import read_json
+from kvtools.keyfiles.from_yaml import read_yaml
+
+__all__ = ["SortedEntries", "format_of", "read_entries"]
+
+_SUFFIXES: Final[dict[str, Format]] = {".json": "json", ".yaml": "yaml", ".yml": "yaml"}
+
+
+def format_of(name: str) -> Format | None:
+    return _SUFFIXES.get(os.path.splitext(name)[1].lower())
+
+
+def read_entries(
+    data: Iterator[bytes], file_format: Format | None = None, *, ignores_metadata: bool = False
+) -> Iterator[Entry]:
+    """Return the entries in the file's order.  The first piece of ``data`` needs the first four bytes."""
+    pieces, start = _decoded(data), ""
+    while not start.strip():
+        if (piece := next(pieces, None)) is None:
+            raise BadFileError(1, "the file is empty. For no keys, write {}")
+        start = (start + piece).lstrip("\ufeff")
+    pieces = chain([start], pieces)
+    if file_format == "json" or (file_format is None and start.lstrip()[0] in "{["):
+        return read_json(pieces, ignores_metadata=ignores_metadata)
+    return read_yaml(pieces)
+
+
+class SortedEntries:
+    """All entries of a file, whose keys must begin with ``prefix``."""
+
+    def __init__(
+        self, entries: Iterable[Entry], prefix: bytes, spool: Spool[Entry], run_bytes: int = RUN_BYTES
+    ) -> None:
+        self._spool = spool
+        self._runs: list[tuple[int, int]] = []
+        extremes: list[bytes] = []
+        for run in batched(_checked(entries, prefix), _size_bytes, max_items=None, max_bytes=run_bytes):
+            self._runs.append(spool.append_sorted(run, _size_bytes))
+            extremes += min(run)[0], max(run)[0]
+            run.clear()  # or it would stay in memory beside the next one
+        #: What all keys begin with.
+        self.common_prefix = os.path.commonprefix(extremes) or prefix  # noqa: RUF071 - keys, not paths
+
+    def pairs(self) -> Iterator[KeyValue]:
+        """Yield the pairs in key order.  Raises BadFileError at a key that occurs twice."""
+        last_key, last_line = b"", 0
+        for key, line, value in heapq.merge(*(self._spool.read(*run) for run in self._runs)):
+            if key == last_key:
+                raise BadFileError(line, f"the key {to_string(key)!r} is already on line {last_line}")
+            last_key, last_line = key, line
+            yield KeyValue(key=key, value=value)
+
+    def line_of(self, key: bytes) -> int:
+        return next(line for found, line, _ in self._spool.read() if found == key)
+
+
+def _checked(entries: Iterable[Entry], prefix: bytes) -> Iterator[Entry]:
+    for entry in entries:
+        key, line, _ = entry
+        if not key:
+            raise BadFileError(line, "a key can't be empty")
+        if not key.startswith(prefix):
+            raise BadFileError(line, f"the key {to_string(key)!r} doesn't begin with {to_string(prefix)!r}")
+        yield entry
+
+
+def _size_bytes(entry: Entry) -> int:
+    return len(entry[0]) + len(entry[2]) + ITEM_BYTES
+
+
+def _decoded(data: Iterator[bytes]) -> Iterator[str]:
+    """Yield pieces of text that aren't empty.  Every line ends with LF, also the last."""
+    first = next(data, b"")
+    encoding = json.detect_encoding(first).removesuffix("-sig")  # YAML has the same rules.
+    decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(encoding)(), translate=True)
+    line, last = 1, ""
+    try:
+        for piece in chain([first], data, [b""]):
+            if text := decoder.decode(piece, final=not piece):
+                line, last = line + text.count("\n"), text[-1]
+                yield text
+    except UnicodeDecodeError as error:
+        line += error.object[: error.start].decode(error.encoding, "replace").count("\n")
+        raise BadFileError(line, f"this is not valid {encoding.upper()}. Save the file as UTF-8") from None
+    if last != "\n":
+        yield "\n"

@@ -1,0 +1,138 @@
+"""The formats of `kvctl export` and `kvctl import`, without a cluster."""
+
+import json
+
+import pytest
+import yaml
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
+from kvnode.pb.kv_pb2 import KeyValue
+from kvtest.effort import effort
+from kvtools.backup.rollback.spool import Spool
+from kvtools.keyfiles.entries import BadFileError, Format
+from kvtools.keyfiles.export import Encoder
+from kvtools.keyfiles.reading import SortedEntries, read_entries
+
+PARTS = [
+    *"\n\n\n\r\t \"'\\#:-|{[&*!%?~aé\x85\xa0\u2028\ufeff😀",
+    "!!binary ",
+    "---",
+    "...",
+    "no",
+    "010",
+    "count",
+    "kvs",
+]
+DATA = st.binary() | (st.text() | st.lists(st.sampled_from(PARTS)).map("".join)).map(str.encode)
+
+
+def written(pairs: dict[bytes, bytes], file_format: Format) -> bytes:
+    encoder = Encoder(file_format)
+    pieces = [encoder.encode([KeyValue(key=key, value=value)]) for key, value in pairs.items()]
+    return b"".join(pieces) + encoder.end()
+
+
+def read(data: bytes, piece_bytes: int = 5) -> dict[bytes, bytes]:
+    pieces = (data[start : start + piece_bytes] for start in range(0, len(data), piece_bytes))
+    with Spool(None) as spool:
+        entries = SortedEntries(read_entries(pieces), b"", spool, run_bytes=500)
+        return {pair.key: pair.value for pair in entries.pairs()}
+
+
+@pytest.mark.parametrize("file_format", ["json", "yaml"])
+@settings(max_examples=effort(1000), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+@given(
+    pairs=st.dictionaries(DATA.filter(bool), DATA),
+    encoding=st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"]),
+    newline=st.sampled_from(["\n", "\r\n", "\r"]),
+    last_newlines=st.integers(0, 3),
+    piece_bytes=st.integers(4, 200),
+)
+@example({b"\xff" * 2000: b"a\n\n b", b"k" * 2000: b"a\n"}, "utf-16", "\r\n", 0, 7)
+def test_any_bytes_survive_also_an_editor(
+    file_format, pairs, encoding, newline, last_newlines, piece_bytes
+) -> None:
+    data = written(pairs, file_format)
+    assert list(read(data, piece_bytes).items()) == sorted(pairs.items())
+    saved = newline.join(line.rstrip() for line in data.decode().splitlines()) + newline * last_newlines
+    assert read(saved.encode(encoding), piece_bytes) == pairs
+    reformatted = json.dumps(json.loads(data)) if file_format == "json" else yaml.dump(yaml.safe_load(data))
+    assert read(reformatted.encode(), piece_bytes) == pairs
+
+
+@pytest.mark.parametrize("file_format", ["json", "yaml"])
+def test_an_export_that_is_cut_anywhere_is_refused(file_format: Format) -> None:
+    data = written({b"a": b"x\n# end\n", b"b": b"word"}, file_format).rstrip()
+    for length in range(len(data)):
+        with pytest.raises(BadFileError):
+            read(data[:length])
+
+
+def test_yaml_is_written_for_people() -> None:
+    pairs = {b"a/b": b"word", b"no": b"010", b"j": b'{"a": 1}', b"t": b"x\n y\n", b"b": b"\xff"}
+    assert (
+        written(pairs, "yaml").partition(b"\n")[2]
+        == b'a/b: word\n"no": "010"\nj: \'{"a": 1}\'\nt: |\n  x\n   y\nb: !!binary /w==\n# end\n'
+    )
+
+
+@pytest.mark.parametrize(
+    ("data", "pairs"),
+    [
+        (
+            b"---\n010: no\nv: 1.10 # why\nt: 1:30\nn: ~\n---\n",
+            {b"010": b"no", b"v": b"1.10", b"t": b"1:30", b"n": b"~"},
+        ),
+        (
+            b'{"count": 1.10, "header": true, "e": -1E+400}',
+            {b"count": b"1.10", b"header": b"true", b"e": b"-1E+400"},
+        ),
+        (b'{"count":2,"kvs":[{"key":"YQ=="},{"key":"/w==","value":"Yg=="}]}', {b"a": b"", b"\xff": b"b"}),
+        (b'{"header":{"revision":1}}', {}),
+        (b'[\n\t{"key":"a/","flags":0,"value":""},{"key":"a","value":"/w=="}]', {b"a/": b"", b"a": b"\xff"}),
+    ],
+)
+def test_values_stay_as_they_were_typed(data: bytes, pairs: dict[bytes, bytes]) -> None:
+    assert read(data) == pairs
+
+
+@pytest.mark.parametrize(
+    ("data", "error"),
+    [
+        (b"\xef\xbb\xbf\n", "1: the file is empty"),
+        (b"# a\n", "1: the file has only comments"),
+        (b"a=b", "1: expected lines like"),
+        (b"a: 1\nb: 2\nc: 3\na: 4", "4: the key 'a' is already on line 1"),
+        (b"a: 1\nb: caf\xe9\n", "2: this is not valid UTF-8"),
+        (b"a: 1\nb: \x1a", "2: YAML allows"),
+        (b"a: 1\nb: #fff", "2: the value is missing"),
+        (b"a: 1\nb: !x y", "2: anchors"),
+        (b"a: 1\nb: &x y", "2: anchors"),
+        (b"a: 1\nb: *x", "2: anchors"),
+        (b"a: 1\nb:\n  c: 2", "2: the value is nested"),
+        (b"a: 1\nb: c: d", "2: invalid YAML"),
+        (b"a: 1\nb: !!binary a", "2: invalid base64"),
+        (b"a: 1\n---\nb: 2", "3: a second document"),
+        (b'{\n"": "a"}', "2: a key can't be empty"),
+        (b'{\n"a": null}', "2: .* is null"),
+        (b'{\n"a": [1]}', "2: .* is nested"),
+        (b'{\n"header": {"a": "b"}}', "2: .* nested"),
+        (b'{\n"a": 010}', "2: invalid JSON"),
+        (b'{\n"a": "\\ud800"}', "2: .* surrogate"),
+        (b'{\n"a": "b"', "2: .* found the end of the file"),
+        (b'{\n"a": "b",}', "2: JSON allows no comma"),
+        (b"{}\n{}", "2: .* expected the end of the file"),
+        (b'{"kvs":[{"key":"YQ=="}]}', "1: .* --keys-only"),
+        (b'{"kvs":[{"key":"YQ==","value":""}],\n"more":true}', "2: .* not the whole range"),
+        (b'{"header":{"revision":1},"count":3}', "1: .* not the whole range"),
+        (b'{"kvs":[\n{"key":"YQ==","lease":7}]}', "2: 'a' would lose its lease"),
+        (b'[\n{"key":"a","flags":7,"value":""}]', "2: 'a' would lose its flags"),
+        (b'[{"key":"a","ttl":7,"value":""}]', "1: unknown field 'ttl'"),
+        (b'[{"key":"a","key":"b","value":""}]', "1: .* same field twice"),
+        (b'[{"key":"YQ==","version":1,"value":""}]', "1: a list must have"),
+    ],
+)
+def test_an_error_names_the_line_and_the_cause(data: bytes, error: str) -> None:
+    for piece_bytes in 4, 1000:
+        with pytest.raises(BadFileError, match=f"^line {error}"):
+            read(data, piece_bytes)
