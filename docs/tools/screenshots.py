@@ -24,7 +24,7 @@ def main() -> None:
         sys.exit(NO_CHROMIUM)
     with (
         demo_cluster() as cluster,
-        running_console(cluster.endpoints, "--write") as console,
+        running_console(cluster.endpoints, "--write", "--cluster-name=staging") as console,
         chromium() as browser,
     ):
         page = new_page(browser, viewport={"width": 1200, "height": 690}, device_scale_factor=1.5)
@@ -37,6 +37,15 @@ def main() -> None:
         page.get_by_role("region", name="Difference").wait_for()
         page.get_by_text("…", exact=True).first.wait_for(state="hidden")
         save(page, "console-history")
+
+        page.goto(f"{console.address}#key:/config/search.yaml")
+        page.get_by_text("products").wait_for()
+        page.get_by_role("button", name="Edit").click()
+        page.get_by_label("New value").press("Control+End")
+        page.keyboard.insert_text("# Titles count twice.\nboost: title: 2.0")
+        page.get_by_text("not valid YAML").wait_for()
+        save(page, "console-editor")
+        page.get_by_role("button", name="Discard draft").click()
 
         page.emulate_media(color_scheme="dark")
         page.goto(f"{console.address}#key:/registry/pods/shop/checkout-0")

@@ -9,7 +9,7 @@ from kvclient.keys import KeyRange, everything, prefix_end
 from kvnode.pb import auth_pb2
 
 from kvtools.console.messages import Answers, Json, to_wire
-from kvtools.console.store import NO_END, Store, merged
+from kvtools.console.store import NO_END, Store, merged, overlap
 
 __all__ = ["access", "certificate_user", "learn_permissions"]
 
@@ -35,20 +35,22 @@ async def _is_enabled(store: Store) -> bool:
 
 
 async def learn_permissions(store: Store) -> None:
-    """Set ``store.readable`` from the user's roles.  Every user may read their own roles."""
+    """Set ``store.readable`` and ``writable`` from the user's own roles, which every user may read."""
     if not store.user:
         return
-    readable = [everything()]
+    readable = writable = [everything()]
     try:
         if await _is_enabled(store):
             roles = (await store.client.auth.user(store.user)).roles
             if "root" not in roles:
                 granted = [each for role in roles for each in (await store.client.auth.role(role)).perm]
-                ranges = [each for each in granted if each.permType != auth_pb2.Permission.WRITE]
-                readable = merged([KeyRange(each.key, each.range_end) for each in ranges])
+                readable, writable = (
+                    merged([KeyRange(each.key, each.range_end) for each in granted if each.permType != other])
+                    for other in (auth_pb2.Permission.WRITE, auth_pb2.Permission.READ)
+                )
     except KvClientError:
         return  # The next read fails too, and the page shows why.
-    store.readable = readable
+    store.readable, store.writable = readable, overlap(readable, writable)
 
 
 def _permission(granted: auth_pb2.Permission) -> Json:

@@ -9,17 +9,16 @@ import asyncio
 import inspect
 import json
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Final
 
 from aiohttp import WSCloseCode, WSMsgType, web
 from kvclient.errors import KvClientError
-from kvclient.keys import everything
 
-from kvtools.console import access, edits, leases, records, scans, tree
-from kvtools.console.messages import Answers, Json, RefusedError, from_wire
+from kvtools.console import access, drafts, edits, leases, load, records, scans, tree
+from kvtools.console.messages import Answers, Json, RefusedError, from_wire, to_wire
 from kvtools.console.monitor import Monitor
 from kvtools.console.store import Store
 
@@ -28,20 +27,25 @@ __all__ = ["Calls"]
 logger = logging.getLogger(__name__)
 
 _READS: Final[tuple[Callable[..., Answers], ...]] = (
-    *(tree.folder, tree.changes, scans.search, scans.usage),
+    *(tree.folder, tree.changes, scans.search, scans.usage, load.load),
     *(records.record, records.value, records.raw, records.history, records.difference),
-    *(leases.leases, leases.locks, access.access, edits.weigh),
+    *(leases.leases, leases.time_left, leases.locks, access.access, edits.weigh, drafts.check, drafts.review),
 )
-_WRITES: Final[tuple[Callable[..., Answers], ...]] = (edits.put, edits.delete)
+_WRITES: Final[tuple[Callable[..., Answers], ...]] = (edits.put, edits.delete, edits.copy, edits.set_ttl)
 
 
 class Calls:
     """Runs the calls of all pages."""
 
-    def __init__(self, store: Store, monitor: Monitor, *, can_write: bool) -> None:
+    def __init__(self, store: Store, monitor: Monitor, *, can_write: bool, cluster_name: str = "") -> None:
+        self._cluster_name = cluster_name or _default_name(store.client.endpoints)
         self._store = store
         self._can_write = can_write
-        self._table: dict[str, Callable[..., Answers]] = {"hello": self._hello, "overview": monitor.overview}
+        self._table: dict[str, Callable[..., Answers]] = {
+            "hello": self._hello,
+            "cluster": self._cluster,
+            "overview": monitor.overview,
+        }
         self._table |= {call.__name__: partial(call, store) for call in (*_READS, *_WRITES)}
 
     async def serve(self, socket: web.WebSocketResponse) -> None:
@@ -69,8 +73,17 @@ class Calls:
     async def _hello(self) -> Answers:
         store = self._store
         await access.learn_permissions(store)
-        is_confined = list(store.readable) != [everything()]
-        yield {"user": store.user, "can_write": self._can_write, "is_confined": is_confined}
+        writable = store.writable if self._can_write else ()
+        yield {
+            "user": store.user,
+            "can_write": bool(writable),
+            "is_confined": not store.sees_all(b""),
+            "writable": [(to_wire(each.key), to_wire(each.range_end)) for each in writable],
+        }
+
+    async def _cluster(self) -> Answers:
+        """This is apart from `_hello`, which waits for a quorum."""
+        yield {"name": self._cluster_name}
 
     async def _answer(self, socket: web.WebSocketResponse, request: Json) -> None:
         last: Json = {"end": True}
@@ -103,6 +116,10 @@ class Calls:
         except TypeError as error:
             raise RefusedError(f"{name}: {error}") from None
         return call(**{each: _checked(signature.parameters[each], value) for each, value in given.items()})
+
+
+def _default_name(endpoints: Sequence[str]) -> str:
+    return min(endpoints).rpartition("://")[2]
 
 
 def _checked(parameter: inspect.Parameter, value: Any) -> Any:

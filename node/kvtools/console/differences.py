@@ -5,8 +5,9 @@ from itertools import takewhile
 from operator import eq
 from typing import Final
 
+from kvtools.console.documents import indented, parsed_json
 from kvtools.console.messages import Json
-from kvtools.console.values import View, is_secret, show
+from kvtools.console.values import View, as_plain_text, is_secret, show
 
 __all__ = ["compare"]
 
@@ -17,13 +18,33 @@ _SHOWN_LINES: Final = 2000
 _SHOWN_LINE_CHARACTERS: Final = 2000
 
 
-def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool) -> Json:
-    """Return lines that start with a space, ``-`` or ``+``.  None stands for lines that are left out."""
+def _exact_form(*values: bytes) -> str:
+    """Return the most readable form in which the values still differ."""
+    texts = [text for text in map(as_plain_text, values) if text is not None]
+    if len(texts) < len(values):
+        return "hex"
+    is_compact = all("\n" not in text and parsed_json(text) for text in texts)
+    return "json" if is_compact and len(set(map(indented, texts))) > 1 else "text"
+
+
+def _lines(text: str) -> list[str]:
+    """Split long lines too, so that a change at their end is shown."""
+    step = _SHOWN_LINE_CHARACTERS
+    return [line[at : at + step] for line in text.split("\n") for at in range(0, len(line) or 1, step)]
+
+
+def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool = False) -> Json:
+    """Return lines that start with a space, ``-`` or ``+``.  None stands for lines that are left out.
+
+    With ``is_exact``, changes of formatting and of managed fields count too.
+    """
     # A value beside a Secret may be an edited copy that is no longer recognized.
     is_masked = not reveals and (is_secret(key, old) or is_secret(key, new))
-    view = View(reveals=reveals, is_whole=True)
+    view = View(
+        _exact_form(old, new) if is_exact else "", reveals, has_managed_fields=is_exact, is_whole=True
+    )
     before, after = (
-        show(b"/registry/secrets/" if is_masked else key, value, view)["text"].split("\n") if value else []
+        _lines(show(b"/registry/secrets/" if is_masked else key, value, view)["text"]) if value else []
         for value in (old, new)
     )
     head = max(_shared(before, after) - _CONTEXT_LINES, 0)
@@ -32,7 +53,7 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool) -> Json:
     before, after = before[: len(before) - tail], after[: len(after) - tail]
 
     lines: list[str | None] = []
-    if max(len(before), len(after)) > _MATCHED_LINES:
+    if is_cut := max(len(before), len(after)) > _MATCHED_LINES:
         half = _SHOWN_LINES // 2
         lines = [*(f"-{line}" for line in before[:half]), None, *(f"+{line}" for line in after[:half]), None]
     else:
@@ -41,8 +62,8 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool) -> Json:
             for action, old_start, old_end, new_start, new_end in group:
                 lines += [f"{' ' if action == 'equal' else '-'}{line}" for line in before[old_start:old_end]]
                 lines += [f"+{line}" for line in after[new_start:new_end] if action != "equal"]
-    shown = [line and line[:_SHOWN_LINE_CHARACTERS] for line in lines[:_SHOWN_LINES]]
-    return {"lines": shown, "is_cut": shown != lines, "is_same": old == new, "is_masked": is_masked}
+    shown = lines[:_SHOWN_LINES]
+    return {"lines": shown, "is_cut": is_cut or shown != lines, "is_same": old == new, "is_masked": is_masked}
 
 
 def _shared(one: list[str], other: list[str]) -> int:

@@ -1,16 +1,20 @@
 """The calls that write.  Each is a transaction that fails if the user has not seen the current state."""
 
-import asyncio
+from contextlib import suppress
+from typing import Final
 
+from kvclient.errors import KvClientError
 from kvclient.keys import KeyRange, prefix
 from kvclient.txn import compare_create, compare_mod, op_delete, op_get, op_put
 from kvnode.pb import rpc_pb2
 
-from kvtools.console.differences import compare
+from kvtools.console.drafts import typed_value, what_changes
 from kvtools.console.messages import Answers, RefusedError
 from kvtools.console.store import Store
 
-__all__ = ["delete", "put", "weigh"]
+__all__ = ["copy", "delete", "put", "set_ttl", "weigh"]
+
+_CHANGED: Final = "the key was changed or deleted in the meantime, so nothing was written; look at it again"
 
 
 def _keys(key: bytes, is_folder: bool) -> KeyRange:
@@ -23,12 +27,7 @@ async def put(
     store: Store, key: bytes, text: str, revision: int, is_hex: bool = False, reveals: bool = False
 ) -> Answers:
     """Write the key if it was last written at ``revision``; 0 means that it must not exist."""
-    try:
-        value = bytes.fromhex(text) if is_hex else text.encode()
-    except ValueError:
-        raise RefusedError(
-            "the value must be pairs of hexadecimal digits" if is_hex else "the value is not valid Unicode"
-        ) from None
+    value = typed_value(text, is_hex)
     write = op_put(_keys(key, False).key, value)
     write.request_put.ignore_lease = revision > 0  # Otherwise the key would lose its lease.
     response = await store.client.txn([compare_mod(key, "=", revision)], [write], [op_get(key)])
@@ -36,10 +35,41 @@ async def put(
         yield {"revision": response.header.revision}
         return
     found = response.responses[0].response_range.kvs
-    difference = await asyncio.to_thread(
-        compare, key, found[0].value if found else b"", value, reveals=reveals
+    yield {"conflict": await what_changes(key, found, value, reveals)}
+
+
+async def copy(store: Store, key: bytes, revision: int, target: bytes, moves: bool = False) -> Answers:
+    """Give the key's value and lease to the new key ``target``.  With ``moves``, also delete the key."""
+    found = (await store.get(key)).kvs
+    if not found or found[0].mod_revision != revision:
+        raise RefusedError(_CHANGED)
+    write = op_put(_keys(target, False).key, found[0].value, lease_id=found[0].lease)
+    if target == key:
+        raise RefusedError("the new key must have another name")
+    response = await store.client.txn(
+        [compare_mod(key, "=", revision), compare_create(target, "=", 0)],
+        [write, op_delete(key)] if moves else [write],
+        [op_get(target, keys_only=True)],
     )
-    yield {"conflict": {"revision": found[0].mod_revision if found else 0, "difference": difference}}
+    if not response.succeeded:
+        exists = response.responses[0].response_range.kvs
+        raise RefusedError("the new key exists already, so nothing was written" if exists else _CHANGED)
+    yield {"revision": response.header.revision}
+
+
+async def set_ttl(store: Store, key: bytes, revision: int, ttl_s: int) -> Answers:
+    """Move the key to a new lease, or with 0 to none.  Its old lease stays, as other keys may have it."""
+    lease_id = (await store.client.lease.grant(ttl_s)).ID if ttl_s else 0
+    write = op_put(key, lease_id=lease_id)
+    write.request_put.ignore_value = True
+    # After an error the lease is left to expire: if the write was applied, revoking would delete the key.
+    response = await store.client.txn([compare_mod(key, "=", revision)], [write])
+    if not response.succeeded:
+        if lease_id:
+            with suppress(KvClientError):
+                await store.client.lease.revoke(lease_id)
+        raise RefusedError(_CHANGED)
+    yield {"revision": response.header.revision}
 
 
 async def weigh(store: Store, key: bytes, is_folder: bool) -> Answers:

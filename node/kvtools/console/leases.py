@@ -2,12 +2,14 @@
 
 import asyncio
 import heapq
+import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 from kvclient.errors import KvClientError, PermissionDeniedError
+from kvclient.keys import KeyRange
+from kvclient.txn import compare_lease
 from kvnode.pb import kv_pb2, rpc_pb2
 from kvnode.status import StatusCode
 
@@ -15,7 +17,7 @@ from kvtools.console.messages import Answers, Json, hex_id, to_wire
 from kvtools.console.store import Store
 from kvtools.console.values import MASK, is_secret
 
-__all__ = ["leases", "locks"]
+__all__ = ["leases", "locks", "time_left"]
 
 _PAGE_LEASES: Final = 50
 _SHOWN_KEYS: Final = 5
@@ -26,8 +28,50 @@ _MAX_PLACES: Final = 1000
 _SHOWN_VALUE_BYTES: Final = 200
 
 
-async def _lease_ids(store: Store) -> list[int]:
-    return [lease.ID for lease in (await store.client.lease.list()).leases]
+async def _lease_ids(store: Store) -> list[int] | None:
+    """Return None if the user may not list the leases."""
+    try:
+        return [lease.ID for lease in (await store.client.lease.list()).leases]
+    except PermissionDeniedError:
+        return None
+
+
+async def _hides_leases(store: Store, page: Sequence[kv_pb2.KeyValue]) -> bool:
+    """Return whether a page of keys may have come without their leases, as etcd 3.7 sends it."""
+    if any(record.lease for record in page):
+        return False
+    has_none = compare_lease(KeyRange(page[0].key, page[-1].key + b"\x00"), "=", 0)
+    return not store.has_quorum or not (await store.client.txn([has_none])).succeeded
+
+
+async def _leased_keys(store: Store) -> AsyncIterator[tuple[bytes, int]]:
+    """Yield the readable keys that have a lease.  Values are read only if the server makes that necessary."""
+    pages, has_leases = store.pages(b"", keys_only=True), False
+    while page := await anext(pages, None):
+        if not has_leases and await _hides_leases(store, page):
+            pages, has_leases = store.pages(b"", page[0].key, keys_only=False), True
+            continue
+        for record in page:
+            if record.lease:
+                has_leases = True
+                yield record.key, record.lease
+
+
+def _parsed_id(text: str) -> int:
+    """Return 0 if ``text`` is no lease ID."""
+    return int(text, 16) if re.fullmatch(r"-?[0-7]?[0-9a-f]{1,15}", text) else 0
+
+
+async def _own_lease_ids(store: Store, wanted: str) -> set[int]:
+    """Return the leases of the user's keys.  A whole ID, as in a link, needs no scan."""
+    if (exact := _parsed_id(wanted)) and (await _lease(store, exact))[0].keys:
+        return {exact}
+    return {lease_id async for _, lease_id in _leased_keys(store)}
+
+
+async def time_left(store: Store, lease: str) -> Answers:
+    found = await store.client.lease.time_to_live(_parsed_id(lease))
+    yield {"left_s": max(found.TTL, 0), "granted_s": found.grantedTTL}
 
 
 async def _lease(store: Store, lease_id: int) -> tuple[rpc_pb2.LeaseTimeToLiveResponse, bool]:
@@ -52,7 +96,9 @@ async def _each_lease(
 async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
     """Answer with one page of the leases whose ID contains ``text``."""
     wanted = text.strip().lower().lstrip("0")
-    ids = sorted(each for each in await _lease_ids(store) if wanted in hex_id(each))
+    listed = await _lease_ids(store)
+    known = await _own_lease_ids(store, wanted) if listed is None else listed
+    ids = sorted(each for each in known if wanted in hex_id(each))
     pages = max(-(-len(ids) // _PAGE_LEASES), 1)
     page = min(max(page, 0), pages - 1)
     rows = [
@@ -65,7 +111,7 @@ async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
         }
         async for lease, has_keys in _each_lease(store, ids[page * _PAGE_LEASES :][:_PAGE_LEASES])
     ]
-    yield {"leases": rows, "total": len(ids), "page": page, "pages": pages}
+    yield {"leases": rows, "total": len(ids), "page": page, "pages": pages, "is_own": listed is None}
 
 
 def _is_place(key: bytes, lease_id: int) -> bool:
@@ -73,24 +119,36 @@ def _is_place(key: bytes, lease_id: int) -> bool:
     return lease_id != 0 and key.endswith(b"/%x" % lease_id)
 
 
-async def _places(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
-    ids = None
-    with suppress(PermissionDeniedError):
-        ids = await _lease_ids(store)
-    keys: list[bytes] = []
-    if ids is not None and len(ids) <= _ASKED_LEASES:
+async def _place_keys(store: Store) -> AsyncIterator[bytes]:
+    ids = await _lease_ids(store)
+    if ids is None:
+        async for key, lease_id in _leased_keys(store):
+            if _is_place(key, lease_id):
+                yield key
+        return
+    if len(ids) <= _ASKED_LEASES:
+        keys: list[bytes] = []
         async for lease, has_keys in _each_lease(store, ids):
-            keys += [key for key in lease.keys if _is_place(key, lease.ID)]
-            ids = ids if has_keys else None
-    if ids is None or len(ids) > _ASKED_LEASES:
-        keys = []
-        async for page in store.pages(b"", keys_only=True):
-            keys += [record.key for record in page if _is_place(record.key, record.lease)]
-            if len(keys) > _MAX_PLACES:
+            if not has_keys:
                 break
-    for key in sorted(keys):
+            keys += [key for key in lease.keys if _is_place(key, lease.ID)]
+        else:
+            for key in sorted(keys):
+                yield key
+            return
+    # The names must do, because etcd 3.7 sends no leases with them.
+    endings = {b"%x" % each for each in ids}
+    async for page in store.pages(b"", keys_only=True):
+        for record in page:
+            if record.key.rpartition(b"/")[2] in endings:
+                yield record.key
+
+
+async def _places(store: Store) -> AsyncIterator[kv_pb2.KeyValue]:
+    async for key in _place_keys(store):
         for record in (await store.get(key)).kvs:
-            yield record
+            if _is_place(key, record.lease):
+                yield record
 
 
 async def locks(store: Store) -> Answers:
@@ -113,7 +171,11 @@ async def locks(store: Store) -> Answers:
             }
         )
     rows: list[Json] = [
-        {"name": to_wire(name), "queue": sorted(queue, key=lambda place: place["since"])}
+        {
+            "name": to_wire(name),
+            "queue": sorted(queue, key=lambda place: place["since"]),
+            "is_whole": store.sees_all(name + b"/"),
+        }
         for name, queue in queues.items()
     ]
     yield {"locks": rows, "is_cut": is_cut}

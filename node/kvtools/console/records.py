@@ -107,9 +107,7 @@ async def raw(store: Store, key: bytes, revision: int, reveals: bool = False) ->
     if not reveals and is_secret(key, found):
         yield {"is_masked": True}
         return
-    # A text field turns CR LF into LF, so such a value is edited as hex.
-    is_text = b"\r" not in found and as_plain_text(found) is not None
-    yield {"base64": base64.b64encode(found).decode(), "is_text": is_text}
+    yield {"base64": base64.b64encode(found).decode(), "is_text": as_plain_text(found) is not None}
 
 
 async def history(store: Store, key: bytes, revision: int = 0) -> Answers:

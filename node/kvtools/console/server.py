@@ -127,6 +127,7 @@ async def serve(
     user: str,
     can_write: bool,
     announce: Callable[[str], None],
+    cluster_name: str = "",
 ) -> None:
     """Serve the console on ``listener`` until cancelled.
 
@@ -135,11 +136,12 @@ async def serve(
         fetch: Reads the members' metrics.
         user: The name in the client's credentials or certificate, if it has one.
         announce: Gets the page's address, with its token, once it is served.
+        cluster_name: The name in the page's header.  By default, it is an endpoint.
     """
     store = Store(client, user)
     monitor = Monitor(store, fetch)
     address, port = listener.getsockname()[:2]
-    site = _Site(Calls(store, monitor, can_write=can_write), host, address)
+    site = _Site(Calls(store, monitor, can_write=can_write, cluster_name=cluster_name), host, address)
     runner = web.AppRunner(site.application(), access_log=None, shutdown_timeout=1)
     await runner.setup()
     try:

@@ -10,7 +10,7 @@ from kvclient.keys import KeyRange, everything, prefix
 from kvnode.pb import kv_pb2, rpc_pb2
 from kvnode.status import StatusCode
 
-__all__ = ["NO_END", "Cursor", "Store", "merged"]
+__all__ = ["NO_END", "Cursor", "Store", "merged", "overlap"]
 
 #: The end of a range without an upper bound.
 NO_END: Final = b"\x00"
@@ -45,6 +45,16 @@ def merged(ranges: Sequence[KeyRange]) -> list[KeyRange]:
     return result
 
 
+def overlap(ones: Sequence[KeyRange], others: Sequence[KeyRange]) -> list[KeyRange]:
+    """Return the keys that are in both.  Each is a result of `merged`."""
+    parts = (
+        KeyRange(max(one.key, other.key), _first_end(one.range_end, other.range_end))
+        for one in ones
+        for other in others
+    )
+    return [part for part in parts if _is_before(part.key, part.range_end)]
+
+
 @dataclass(slots=True)
 class Store:
     """A client, and what the console knows about its user and its cluster."""
@@ -54,15 +64,16 @@ class Store:
     readable: Sequence[KeyRange] = (everything(),)
     #: Without a quorum, the console shows what one member has.
     has_quorum: bool = True
+    #: Each write of the console compares first, so these keys are readable too.
+    writable: Sequence[KeyRange] = (everything(),)
+
+    def sees_all(self, folder: bytes) -> bool:
+        return self.ranges(folder) == [prefix(folder)]
 
     def ranges(self, folder: bytes, start: bytes = b"") -> list[KeyRange]:
         """Return the readable parts of ``folder`` from ``start`` on.  Servers refuse any wider range."""
         whole = prefix(folder)
-        parts = (
-            KeyRange(max(whole.key, each.key, start), _first_end(whole.range_end, each.range_end))
-            for each in self.readable
-        )
-        return [part for part in parts if _is_before(part.key, part.range_end)]
+        return overlap([KeyRange(max(whole.key, start), whole.range_end)], self.readable)
 
     async def get(self, key: bytes, revision: int = 0) -> rpc_pb2.RangeResponse:
         return await self.client.range(key, revision=revision, is_serializable=not self.has_quorum)

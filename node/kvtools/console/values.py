@@ -1,13 +1,11 @@
 """Turns a value into text for people: as it is, as JSON or YAML, or as a hex dump."""
 
-import json
 import re
 from dataclasses import dataclass
 from typing import Any, Final
 
-import yaml
-
 from kvtools.console import kubernetes
+from kvtools.console.documents import as_json, as_yaml, indented, parsed_json
 from kvtools.console.messages import Json
 
 __all__ = ["MASK", "View", "as_plain_text", "is_secret", "show"]
@@ -17,12 +15,9 @@ MASK: Final = "••••••••"
 _SHOWN_CHARACTERS: Final = 200_000
 _HEX_LINE_BYTES: Final = 16
 _HEX_LINE_CHARACTERS: Final = 76
-# Each level is indented further, so the text of a deeper value would grow quadratically.
-_MAX_DEPTH: Final = 100
 
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
-_JSON_TOKEN: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
-_YAML_START: Final = re.compile(r"(?:#.*\n|\n)*(?:---|- |[\w.-]+:\s)")
+_YAML_START: Final = re.compile(r"(?:#.*\n|\r?\n)*(?:---|- |[\w.-]+:\s)")
 _SECRETS_FOLDER: Final = re.compile(rb"(?:^|/)registry/secrets/")
 _SECRET_IN_YAML: Final = re.compile(rb"""^kind: *["']?Secret["']?\s*(?:#|$)""", re.MULTILINE)
 _ENCRYPTED: Final = re.compile(rb"k8s:enc:(\w+):")
@@ -38,16 +33,6 @@ class View:
     reveals: bool = False
     has_managed_fields: bool = False
     is_whole: bool = False
-
-
-class _Dumper(yaml.SafeDumper):
-    """Writes text with several lines as a block, as kubectl does."""
-
-    def represent_str(self, data: str) -> yaml.ScalarNode:
-        return self.represent_scalar("tag:yaml.org,2002:str", data, style="|" if "\n" in data else None)
-
-
-_Dumper.add_representer(str, _Dumper.represent_str)
 
 
 def as_plain_text(value: bytes) -> str | None:
@@ -69,14 +54,14 @@ def is_secret(key: bytes, value: bytes) -> bool:
         return b"DkindFSecret" in value
     if value.startswith(kubernetes.MAGIC):
         return b"\x12\x06Secret" in value[:64]  # the kind in the envelope, even if the rest is damaged
-    return bool(_SECRET_IN_YAML.search(value)) or _kind(_parsed_json(as_plain_text(value))) == "v1 Secret"
+    return bool(_SECRET_IN_YAML.search(value)) or _kind(parsed_json(as_plain_text(value))) == "v1 Secret"
 
 
 def show(key: bytes, value: bytes, view: View) -> Json:
     """Return the text of a value, the forms that it has, and what the reader should know about it."""
     text = as_plain_text(value)
     decoded = kubernetes.decode(value)
-    data = _parsed_json(text) if decoded is None else decoded
+    data = parsed_json(text) if decoded is None else decoded
     kind, secret = _kind(data), is_secret(key, value)
     is_masked = secret and not view.reveals
 
@@ -101,9 +86,9 @@ def show(key: bytes, value: bytes, view: View) -> Json:
         lines = len(value) if view.is_whole else _SHOWN_CHARACTERS // _HEX_LINE_CHARACTERS + 1
         text = _hex_dump(value[: lines * _HEX_LINE_BYTES])
     elif form == "yaml" and data is not None:
-        text = yaml.dump(data, Dumper=_Dumper, allow_unicode=True, sort_keys=bool(kind), width=1 << 30)
+        text = as_yaml(data, is_sorted=bool(kind))
     elif form == "json":
-        text = _indented(json.dumps(data, ensure_ascii=False) if kind or text is None else text)
+        text = indented(as_json(data) if kind or text is None else text)
     assert text is not None
     encrypted = _ENCRYPTED.match(value)
     return {
@@ -119,24 +104,9 @@ def show(key: bytes, value: bytes, view: View) -> Json:
     }
 
 
-def _parsed_json(text: str | None) -> Any:
-    """Return the object or array in ``text``; None if it has none."""
-    if text is None or not text.lstrip().startswith(("{", "[")):
-        return None
-    try:
-        data = json.loads(text)
-    except (ValueError, RecursionError):
-        return None
-    level = [data]
-    for _ in range(_MAX_DEPTH):
-        inner = (each.values() if isinstance(each, dict) else each for each in level)
-        level = [item for items in inner for item in items if isinstance(item, dict | list)]
-    return None if level else data
-
-
 def _kind(data: Any) -> str:
     """Return the API version and kind of a Kubernetes object; nothing for other data."""
-    if isinstance(data, dict) and all(isinstance(data.get(name), str) for name in ("apiVersion", "kind")):
+    if isinstance(data, dict) and all(type(data.get(name)) is str for name in ("apiVersion", "kind")):
         return f"{data['apiVersion']} {data['kind']}"
     return ""
 
@@ -149,24 +119,9 @@ def _masked(secret: Json) -> Json:
     result = {name: part if name in harmless else hidden(part) for name, part in secret.items()}
     metadata = result.get("metadata")
     # `kubectl apply` and other tools keep a copy of the data in an annotation.
-    if isinstance(metadata, dict) and "annotations" in metadata:
-        metadata["annotations"] = hidden(metadata["annotations"])
+    if isinstance(metadata, dict):
+        metadata |= {name: hidden(part) for name, part in metadata.items() if str(name) == "annotations"}
     return result
-
-
-def _indented(text: str) -> str:
-    """Indent valid JSON.  Parsing and writing it would round numbers and drop repeated names."""
-    parts, depth = [], 0
-    for token in _JSON_TOKEN.findall(text):
-        if token in ("{", "[", ","):
-            depth += token != ","
-            parts.append(f"{token}\n{'  ' * depth}")
-        elif token in ("}", "]"):
-            depth -= 1
-            parts.append(f"\n{'  ' * depth}{token}")
-        else:
-            parts.append(": " if token == ":" else token)
-    return "".join(parts)
 
 
 def _hex_dump(value: bytes) -> str:

@@ -62,4 +62,4 @@ def dev(members: int | None, data_dir: Path | None, port: int | None, listen: st
             dial_timeout_s=given.dial_timeout_s,
             command_timeout_s=given.command_timeout_s,
         )
-        context.invoke(ui, listen=listen, can_write=True, no_open=no_open)
+        context.invoke(ui, listen=listen, can_write=True, no_open=no_open, cluster_name="kvctl dev")

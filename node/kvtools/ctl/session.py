@@ -75,6 +75,11 @@ class Session:
         return [part.strip() for text in texts for part in text.split(",") if part.strip()]
 
     @property
+    def cluster_name(self) -> str:
+        """What people call the cluster.  Empty if only its endpoints are known."""
+        return ""
+
+    @property
     def is_plain(self) -> bool:
         """Whether the output format is simple, which allows extra lines for people."""
         return (self.write_out or "simple") == "simple"

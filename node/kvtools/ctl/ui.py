@@ -32,7 +32,8 @@ _MAX_ANSWER_BYTES: Final = 32 << 20
 )
 @click.option("--write", "can_write", is_flag=True, help="Allow editing and deleting keys.")
 @click.option("--no-open", is_flag=True, help="Don't open a browser.")
-def ui(listen: str, can_write: bool, no_open: bool) -> None:
+@click.option("--cluster-name", metavar="NAME", help="Name in the console's header.  [default: an endpoint]")
+def ui(listen: str, can_write: bool, no_open: bool, cluster_name: str | None = None) -> None:
     """Serve a console for the browser: members, traffic, keys, leases, locks and users.
 
     kvctl prints the console's address, and runs until you press Ctrl-C.  Everyone who has the address can use
@@ -66,6 +67,7 @@ def ui(listen: str, can_write: bool, no_open: bool) -> None:
                 user=user,
                 can_write=can_write,
                 announce=announce,
+                cluster_name=cluster_name or options.cluster_name,
             )
         )
         if threading.current_thread() is threading.main_thread():

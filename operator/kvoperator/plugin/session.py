@@ -48,6 +48,11 @@ class ClusterSession(Session):
         name = self.kvcluster or at(self._user, "spec", "clusterRef", "name")
         return find_cluster(self.kubectl, name)
 
+    @property
+    def cluster_name(self) -> str:
+        # Production and staging often differ only in their context.
+        return ": ".join([*self.cluster.kubectl.options.get("context", ())[-1:], str(self.cluster)])
+
     @cached_property
     def pods(self) -> dict[str, Json]:
         return self.cluster.pods()

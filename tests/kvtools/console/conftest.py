@@ -6,10 +6,14 @@ import pytest
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 
-ETCD = program("etcd")
-needs_etcd = pytest.mark.skipif(not ETCD, reason="no etcd: `tests/kube/kube build` makes one")
+ETCDS = {"etcd": program("etcd"), "etcd37": program("etcd37")}
+NO_ETCD = "no etcd: `tests/kube/kube build` makes one"
+STORES = [
+    "kvcluster",
+    *(pytest.param(name, marks=pytest.mark.skipif(not path, reason=NO_ETCD)) for name, path in ETCDS.items()),
+]
 #: These run on etcd by default, and the other tests only nightly.
-ALWAYS_ON_ETCD = ("test_listings_and_scans", "test_a_write_needs", "test_the_tree_outlasts")
+ALWAYS_ON_ETCD = ("test_listings_and_scans", "test_a_write_needs", "test_the_tree_outlasts", "test_locks_are")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -21,12 +25,12 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.nightly)
 
 
-@pytest.fixture(scope="module", params=["kvcluster", pytest.param("etcd", marks=needs_etcd)])
+@pytest.fixture(scope="module", params=STORES)
 def new_cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Callable[..., ClusterProcesses]:
-    """Makes a cluster of kvnode, and in a second run one of etcd."""
-    command = [ETCD] if request.param == "etcd" else None
+    """Makes a cluster of kvnode, and in further runs one of etcd 3.6 and 3.7."""
+    command = [ETCDS[request.param]] if request.param in ETCDS else None
     return lambda size=1, **options: ClusterProcesses(
         tmp_path_factory.mktemp(request.param), size, command=command, **options
     )
@@ -34,4 +38,4 @@ def new_cluster(
 
 @pytest.fixture
 def has_times(cluster: ClusterProcesses) -> bool:
-    return cluster[0].command != (ETCD,)
+    return cluster[0].command not in [(path,) for path in ETCDS.values()]

@@ -5,11 +5,13 @@ A new page costs a second of CPU time, so the tests of a cluster share one.
 
 import re
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
 from kvclient import Client
 from kvclient.txn import op_put
+from kvtest.commands import call_kvctl
 from kvtest.console import CHROMIUM, NO_CHROMIUM, Console, chromium, new_page, running_console
 from kvtest.kubernetes_samples import recorded
 from kvtest.processes import ClusterProcesses, wait_until
@@ -45,7 +47,7 @@ def kv(cluster: ClusterProcesses) -> Iterator[Client]:
 
 @pytest.fixture(scope="module")
 def console(cluster: ClusterProcesses) -> Iterator[Console]:
-    with running_console(cluster.endpoints, "--write") as running:
+    with running_console(cluster.endpoints, "--write", "--cluster-name=production") as running:
         yield running
 
 
@@ -86,6 +88,25 @@ def button(page: Page, name: str) -> Locator:
 
 def region(page: Page, name: str) -> Locator:
     return page.get_by_role("region", name=name, exact=True)
+
+
+def edit(page: Page, key: str) -> Locator:
+    go(page, "key", key)
+    expect(page.get_by_role("heading", name=key)).to_be_visible()
+    button(page, "Edit").click()
+    expect(page.get_by_label("New value")).to_be_focused()
+    return page.get_by_label("New value")
+
+
+def retype(page: Page, text: str) -> None:
+    page.get_by_label("New value").press("Control+a")
+    page.keyboard.insert_text(text)
+
+
+def save(page: Page) -> None:
+    button(page, "Review changes").click()
+    button(page, "Save").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
 
 
 def test_keys_are_browsed_by_keyboard_and_follow_changes(page: Page, kv: Client) -> None:
@@ -142,10 +163,10 @@ def test_history_shows_differences_and_outlives_a_deletion(page: Page, kv: Clien
 def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) -> None:
     kv.put("edited", "first", ttl_s=3600)
     lease_id = kv.get("edited").lease_id
-    go(page, "key", "edited")
-    button(page, "Edit").click()
-    expect(page.get_by_label("New value")).to_have_value("first")
-    page.get_by_label("New value").fill("mine")
+    expect(edit(page, "edited")).to_have_text("first")
+    retype(page, "mine")
+    button(page, "Review changes").click()
+    expect(page.locator(".removed, .added")).to_have_text(["- first", "+ mine"])
     kv.put("edited", "theirs", lease_id=lease_id)
     button(page, "Save").click()
     expect(page.get_by_role("alert")).to_contain_text("Conflict: nothing was saved")
@@ -160,6 +181,126 @@ def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) ->
     expect(page.get_by_role("timer")).to_have_text(re.compile(r"\d+ (min|h)"))
     go(page, "locks")
     expect(page.get_by_role("row", name="worker-1")).to_contain_text("holder")
+
+
+@pytest.mark.parametrize(
+    ("value", "ending"),
+    [
+        pytest.param("\ufeffa=1.10\r\n\tb=é \r\nc", "\r\n", id="CRLF"),
+        pytest.param("a\r\nb\nc\rd\u2028\xa0\x1b😀", "\n", id="mixed", marks=pytest.mark.nightly),
+    ],
+)
+def test_an_edit_changes_only_what_was_typed(page: Page, kv: Client, value: str, ending: str) -> None:
+    kv.put("exact", value)
+    field = edit(page, "exact")
+    forms = page.get_by_role("group", name="Edit as")
+    forms.get_by_text("Hex").click()
+    expect(field).to_contain_text(value.encode()[:8].hex(" "))
+    forms.get_by_text("Text").click()
+    for key in ("Control+End", "x", "Enter", "y"):
+        field.press(key)
+    save(page)
+    assert kv.get("exact").value == f"{value}x{ending}y".encode()
+
+
+def test_a_draft_outlasts_escape_and_broken_json_gets_a_warning(page: Page, kv: Client) -> None:
+    kv.put("draft", '{"price":\n1.10}')
+    field = edit(page, "draft")
+    expect(field.get_by_text("1.10")).to_have_css("color", "rgb(149, 90, 0)")
+    for key in ("End", "ArrowLeft", "Shift+ArrowRight", "Shift+ArrowRight", "Space"):
+        field.press(key)
+    expect(page.get_by_role("dialog")).to_contain_text("not valid JSON. Line 1, column 10")
+    page.keyboard.press("Escape")
+    expect(button(page, "Continue editing")).to_be_visible()
+    go(page, "users")
+    expect(page.get_by_text("No users")).to_be_visible()
+    assert not page.evaluate("dispatchEvent(new Event('beforeunload', {cancelable: true}))")
+    edit(page, "draft").press("Control+Enter")
+    button(page, "Save anyway").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    expect(button(page, "Continue editing")).to_be_hidden()
+    assert kv.get("draft").text == '{"price" 1.10}'
+
+
+def test_a_key_is_restored_renamed_and_given_a_ttl(page: Page, kv: Client) -> None:
+    kv.put("moved/a", b"\xff\r\n")
+    kv.put("moved/a", "second")
+    go(page, "key", "moved/a")
+    button(page, "History").click()
+    page.get_by_role("button", name="Version 1 ").click()
+    button(page, "Restore this version").click()
+    button(page, "Restore").click()
+    expect(page.locator(".facts")).to_contain_text("Version3")
+    button(page, "Rename…").click()
+    page.get_by_label("New name").fill("moved/b")
+    button(page, "Rename").click()
+    expect(page.locator(".facts")).to_contain_text("Version1")
+    button(page, "TTL…").click()
+    page.get_by_label("Seconds").fill("7000")
+    button(page, "Set TTL").click()
+    expect(page.get_by_role("timer")).to_contain_text("1 h")
+    assert [(each.key, each.value) for each in kv.get_prefix("moved/")] == [("moved/b", b"\xff\r\n")]
+
+
+@pytest.mark.nightly
+def test_a_key_is_created_copied_and_restored_after_its_deletion(page: Page, kv: Client) -> None:
+    go(page, "keys", "made/")
+    button(page, "New key").click()
+    page.get_by_label("Key", exact=True).fill("made/a")
+    retype(page, "[1.10]")
+    save(page)
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    button(page, "Copy value").click()
+    expect(button(page, "Copied")).to_be_visible()
+    assert page.evaluate("navigator.clipboard.readText()") == "[1.10]"
+    kv.delete("made/a")
+    button(page, "Restore this version").click()
+    button(page, "Restore").click()
+    button(page, "Copy to…").click()
+    page.get_by_label("New name").fill("made/b")
+    button(page, "Copy").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert [each.text for each in kv.get_prefix("made/")] == ["[1.10]"] * 2
+
+
+@pytest.mark.nightly
+def test_a_user_with_one_prefix_is_told_what_each_page_covers(
+    browser: Browser, new_cluster: Callable[..., ClusterProcesses]
+) -> None:
+    with new_cluster(flags={"bcrypt-cost": "4"}) as cluster, new_page(browser) as page:
+        with Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as admin:
+            for key in ("shop/own/session", "shop/fixed", "other"):
+                admin.put(key, "x", ttl_s=3600)
+        for command in (
+            *("user add root:r", "user add shop:s", "role add shop", "user grant-role shop shop"),
+            "role grant-permission shop read shop/ --prefix",
+            "role grant-permission shop write shop/own/ --prefix",
+            "auth enable",
+        ):
+            with ThreadPoolExecutor() as pool:  # Playwright's event loop runs in this thread.
+                assert pool.submit(call_kvctl, cluster.endpoints, *command.split()).result().code == 0
+        with running_console(cluster.endpoints, "--write", "--user=shop:s") as console:
+            loaded: list[str] = []
+            page.on("request", lambda sent: loaded.append(sent.url))
+            page.goto(console.address)
+            for view, key, text, writes in (
+                ("overview", "", "Healthy", []),
+                ("key", "shop/fixed", "Expires in", []),
+                ("key", "shop/own/session", "Expires in", ["Edit", "Delete…"]),
+                ("keys", "shop/", "Only keys that you may read", ["New key"]),
+                ("keys", "shop/own/", "Only keys that you may read", ["New key", "Delete…"]),
+                ("usage", "", "in 2 keys", []),
+                ("leases", "", "shop/own/session", []),
+                ("locks", "", "No locks among your keys", []),
+                ("users", "", "These are your own roles", []),
+            ):
+                go(page, view, key)
+                expect(page.get_by_role("main")).to_contain_text(text)
+                expect(page.get_by_role("button", name=re.compile("Edit|New key|Delete"))).to_have_text(
+                    writes
+                )
+                expect(page.get_by_role("alert")).to_have_count(0)
+            assert not [url for url in loaded if "codemirror" in url]
 
 
 @pytest.mark.nightly
@@ -204,9 +345,11 @@ def test_a_binary_key_is_edited_and_downloaded(page: Page, kv: Client) -> None:
     go(page, "keys", "odd/")
     item(page, "odd/\\xfd\\x00é").click()
     button(page, "Edit").click()
-    expect(page.get_by_label("New value")).to_have_value("ff 0d 0a ")
-    page.get_by_label("New value").fill("fe 0d0a")
-    button(page, "Save").click()
+    expect(page.get_by_label("New value")).to_have_text("ff 0d 0a ")
+    page.get_by_role("dialog").get_by_role("button", name="Text").click()
+    expect(page.get_by_role("alert")).to_contain_text("These bytes are not text")
+    retype(page, "fe 0d0a")
+    save(page)
     expect(region(page, "Value")).to_contain_text("fe 0d 0a")
     with page.expect_download() as saved:
         button(page, "Download").click()
@@ -225,7 +368,7 @@ def test_a_pod_is_decoded_and_a_secret_is_masked(page: Page, kv: Client) -> None
     expect(region(page, "Value")).to_contain_text("password: ••••")
     button(page, "Edit").click()
     page.get_by_role("dialog").get_by_role("button", name="Reveal").click()
-    expect(page.get_by_label("New value")).to_have_value(re.compile("aGlkZGVu"))
+    expect(page.get_by_label("New value")).to_contain_text("aGlkZGVu")
     button(page, "Cancel").click()
     expect(region(page, "Value")).to_contain_text("password: aGlkZGVu")
     # The data is gone before the server can answer.
@@ -257,6 +400,8 @@ def test_a_long_folder_is_paged_in_a_narrow_dark_window(page: Page, kv: Client) 
 def test_the_overview_shows_health_and_traffic(page: Page) -> None:
     go(page, "overview")
     expect(region(page, "Health")).to_contain_text("Healthy")
+    expect(page.get_by_role("heading", level=1)).to_have_text("production")
+    expect(page).to_have_title(re.compile("^production"))
     expect(region(page, "Traffic")).to_contain_text(re.compile(r"Reads [\d.,]+/s\s*Writes [\d.,]+/s"))
 
 

@@ -187,6 +187,39 @@ async def test_a_write_needs_the_state_that_the_user_saw(store: Store) -> None:
         await last(edits.delete(store, b"", True, created))
 
 
+async def test_a_copy_or_rename_keeps_bytes_and_lease_and_replaces_nothing(store: Store) -> None:
+    lease_id = (await store.client.lease.grant(3600)).ID
+    revision = (await store.client.put("a", b"\xff\r\n", lease_id=lease_id)).header.revision
+    await last(edits.copy(store, b"a", revision, b"b"))
+    for seen, target, reason in (
+        (revision, b"b", "exists already"),
+        (revision, b"a", "another name"),
+        (revision, b"", "not be empty"),
+        (revision - 1, b"c", "in the meantime"),
+    ):
+        with pytest.raises(RefusedError, match=reason):
+            await last(edits.copy(store, b"a", seen, target, moves=True))
+    await last(edits.copy(store, b"a", revision, b"c", moves=True))
+    found = [(each.key, each.value, each.lease) for each in (await store.client.range(prefix(""))).kvs]
+    assert found == [(key, b"\xff\r\n", lease_id) for key in (b"b", b"c")]
+
+
+async def test_a_ttl_changes_only_the_lease_of_its_key(store: Store) -> None:
+    shared = (await store.client.lease.grant(3600)).ID
+    await store.client.put("other", "", lease_id=shared)
+    revision = (await store.client.put("key", b"\xff", lease_id=shared)).header.revision
+    before = (await last(leases.leases(store)))["total"]
+    with pytest.raises(RefusedError, match="in the meantime"):
+        await last(edits.set_ttl(store, b"key", revision - 1, 7200))
+    assert (await last(leases.leases(store)))["total"] == before
+    revision = (await last(edits.set_ttl(store, b"key", revision, 7200)))["revision"]
+    (record,) = (await store.get(b"key")).kvs
+    assert (await last(leases.time_left(store, f"{record.lease:x}")))["granted_s"] == 7200
+    await last(edits.set_ttl(store, b"key", revision, 0))
+    found = [(each.value, each.lease) for each in (await store.client.range(prefix(""))).kvs]
+    assert found == [(b"\xff", 0), (b"", shared)]
+
+
 @pytest.mark.parametrize("asked_leases", [1000, 0], ids=["by lease", "by key"])
 async def test_locks_are_in_order_of_arrival_with_exact_ids(
     store: Store, monkeypatch: pytest.MonkeyPatch, asked_leases: int
@@ -234,6 +267,12 @@ async def test_a_user_with_a_small_permission_sees_just_that(
                     await root.put(f"{name}/{lease_id:x}", "", lease_id=lease_id)
                 assert [each["key"] for each in (await anext(changes))["changes"]] == [f"/pub/{lease_id:x}"]
             assert [lock["name"] for lock in (await last(leases.locks(store)))["locks"]] == ["/pub"]
+            own = (await root.lease.grant(3600)).ID
+            await root.put("one", "", lease_id=own)
+            for text in ("", f"{own:x}"):
+                rows = (await last(leases.leases(store, text=text)))["leases"]
+                assert [row["keys"] for row in rows if row["keys"]] == [["one"]]
+            assert (store.writable, store.sees_all(b"/pub/"), store.sees_all(b"/")) == ([], True, False)
             assert (await last(access.access(store)))["users"] == [{"name": "ann", "roles": ["reader"]}]
             assert len((await last(access.access(Store(root, "root"))))["users"]) == 2
             with pytest.raises(PermissionDeniedError):

@@ -50,6 +50,8 @@ async def test_writes_and_invalid_calls_are_refused(console: Console, client: Cl
     for name, arguments, reason in (
         ("put", {"key": space, "text": "", "revision": revision}, "read-only; start it with --write"),
         ("delete", {"key": space, "is_folder": False, "revision": revision}, "read-only"),
+        ("copy", {"key": space, "revision": revision, "target": "new", "moves": True}, "read-only"),
+        ("set_ttl", {"key": space, "revision": revision, "ttl_s": 1}, "read-only"),
         ("compact", {}, "there is no call 'compact'"),
         ("folder", {}, "missing a required argument"),
         ("folder", {"key": "€"}, "key is not a valid bytes"),
@@ -90,7 +92,9 @@ async def test_the_console_works_as_its_user_over_tls(tmp_path: Path, login: str
         options = [f"--cacert={own.ca_file}", f"--cert={own.cert_file}", f"--key={own.key_file}"]
         options += ["--user=ann:password"] * (login == "password")
         with running_console(cluster.endpoints, *options) as console:
-            assert await console.call("hello") == [{"user": "ann", "can_write": False, "is_confined": True}]
+            assert await console.call("hello") == [
+                {"user": "ann", "can_write": False, "is_confined": True, "writable": []}
+            ]
             assert [row["key"] for row in (await console.call("folder", key=""))[0]["rows"]] == ["ann"]
             # The rate of reads comes from /metrics.
             await console.call(

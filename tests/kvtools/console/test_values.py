@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kvtest.kubernetes_samples import recorded
 from kvtools.console.differences import compare
+from kvtools.console.documents import syntax_error
 from kvtools.console.kubernetes import decode
 from kvtools.console.values import View, show
 
@@ -45,6 +46,47 @@ def test_json_is_indented_without_changing_it() -> None:
     assert shown == '{\n  "a": 1.10,\n  "a": [\n    18446744073709551617,\n    {}\n  ],\n  "s": "\\",{"\n}'
 
 
+@pytest.mark.parametrize("start", ["", '"apiVersion":"v1","kind":"Widget",'])
+def test_no_form_changes_a_number_or_drops_a_name(start: str) -> None:
+    numbers = ["1.10", "1e400", "-0", "1E+2", "0.1234567890123456789012", "9" * 5000]
+    value = ("{" + start + "".join(f'"n":{each},' for each in numbers) + '"s":"1e3"}').encode()
+    assert show(b"key", value, View("yaml"))["text"].endswith(
+        "".join(f"n: {each}\n" for each in numbers) + "s: '1e3'\n"
+    )
+    assert "".join(show(b"key", value, View("json"))["text"].split()) == value.decode()
+
+
+@pytest.mark.parametrize(
+    ("language", "text", "place"),
+    [
+        ("json", '\ufeff{"a": 1e400}\r\n', ""),
+        ("json", '{\n"a" 1}', "Line 2, column 5"),
+        ("json", '["NaN",\nNaN]', "Line 2, column 1"),
+        ("yaml", "a: &x !Own 1\r\nb: *x\r\n---\r\n- c", ""),
+        ("yaml", "a: 1\nb: c: d", "Line 2, column 5"),
+        ("yaml", "a: *x", "Line 1, column 4"),
+        pytest.param("yaml", "[" * 200, "It is nested too deeply to check", id="deep"),
+        ("plain", "{", ""),
+    ],
+)
+def test_a_syntax_error_has_a_place(language: str, text: str, place: str) -> None:
+    assert syntax_error(text, language).partition(":")[0] == place
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "added"),
+    [
+        (b'{"a":1}', b'{"a": 1}', '+{"a": 1}'),
+        (b'{"a":1.10}', b'{"a":1.1}', '+  "a": 1.1'),
+        (b"[\n1]", b"[\r\n1]", "+[\r"),
+        (b"a", b"a\n", "+"),
+        pytest.param(b"x" * 4000 + b"a", b"x" * 4000 + b"b", "+b", id="long line"),
+    ],
+)
+def test_the_difference_before_saving_shows_small_changes(old: bytes, new: bytes, added: str) -> None:
+    assert added in compare(b"key", old, new, reveals=False, is_exact=True)["lines"]
+
+
 def test_a_long_value_is_cut_until_all_is_asked_for() -> None:
     for value in (b"x" * 300_000, b"\xff" * 50_000):
         cut, whole = (show(b"key", value, View(is_whole=is_whole)) for is_whole in (False, True))
@@ -83,6 +125,12 @@ def test_a_damaged_object_is_still_shown(position: int, damage: bytes) -> None:
             b"x",
             b'{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"applied":"only-a-sample"}}}',
             id="annotation",
+        ),
+        pytest.param(
+            b"x",
+            b'{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"a":"only-a"}},'
+            b'"metadata":{"annotations":{"a":"only-a"},"annotations":{}}}',
+            id="repeated names",
         ),
     ],
 )

@@ -20,10 +20,11 @@ export function label(key) {
   });
 }
 
+export const utf8 = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+
 /** The reverse of `label`. */
 export function toKey(text) {
-  const key = Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
-  return key.replace(/\\x([0-9a-f]{2})/gi, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
+  return utf8(text).replace(/\\x([0-9a-f]{2})/gi, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
 }
 
 /** Returns the folders that contain a key, from the top. */

@@ -7,6 +7,7 @@ import { html, render, useEffect, useLayoutEffect, useState } from "./preact.js"
 import { Access } from "./views/access.js";
 import { Keys } from "./views/keys.js";
 import { Leases } from "./views/leases.js";
+import { Load } from "./views/load.js";
 import { Locks } from "./views/locks.js";
 import { Overview, withSamples } from "./views/overview.js";
 import { Usage } from "./views/usage.js";
@@ -15,6 +16,7 @@ const SECTIONS = [
   { title: "Overview", views: ["overview"], View: Overview },
   { title: "Keys", views: ["keys", "key"], View: Keys },
   { title: "Usage", views: ["usage"], View: Usage },
+  { title: "Load", views: ["load"], View: Load },
   { title: "Leases", views: ["leases"], View: Leases },
   { title: "Locks", views: ["locks"], View: Locks },
   { title: "Users", views: ["users"], View: Access },
@@ -45,21 +47,31 @@ function ThemeSwitch() {
   return html`<button class="quiet" title=${title} aria-label=${title} onClick=${choose}><${Icon} name=${other} /></button>`;
 }
 
+/** Red is kept for production.  Every other name gets a hue between yellow and violet, always the same. */
+function hueOf(name) {
+  if (/(?<![a-z]|(non|pre).)prod(uction)?(?![a-z])/i.test(name)) return 25;
+  return 90 + (([...name].reduce((sum, character) => (sum * 31 + character.codePointAt(0)) % 9973, 0) * 137) % 220);
+}
+
 function Page({ isLost }) {
   const route = useRoute();
   const session = useCall("hello", {}, { keeps: true }).data;
+  const name = useCall("cluster", {}, { keeps: true }).data?.name ?? "";
   const overview = useCall("overview", {}, { reduce: withSamples }).data;
   const section = SECTIONS.find(({ views }) => views.includes(route.view)) ?? SECTIONS[0];
   const health = isLost ? { level: "bad", title: "Disconnected" } : overview?.health;
   useEffect(() => {
-    document.title = `${section.title} · ${health?.title ?? "Connecting"} · kvcluster`;
-  }, [section, health?.title]);
+    document.title = `${name || "kvcluster"} · ${section.title} · ${health?.title ?? "Connecting"}`;
+  }, [name, section, health?.title]);
 
   // The overview doesn't wait for the user's permissions, which can't be read without a quorum.
   const isReady = session || section.View === Overview;
   return html`
-    <header class="top">
-      <span class="brand"><img src="static/icon.svg" alt="" width="26" height="26" />kvcluster</span>
+    <header class="top" style=${name ? { "--hue": String(hueOf(name)) } : {}}>
+      <span class="brand">
+        <img src="static/icon.svg" alt="kvcluster" width="26" height="26" />
+        <h1 title="${name}, cluster ID ${overview?.cluster || "unknown"}">${name}</h1>
+      </span>
       <nav aria-label="Sections">
         ${SECTIONS.map((each) => html`
           <a href=${link(each.views[0])} aria-current=${each === section ? "page" : undefined}>

@@ -30,9 +30,15 @@ export function Code({ text, form }) {
   );
 }
 
+const MARKS = { "\r": "CR", "\ufeff": "BOM", "\xa0": "NBSP", "\u200b": "ZWSP" };
+
+/** Names the characters that would make two different lines look the same. */
+const marked = (text) =>
+  text.split(/([\r\ufeff\xa0\u200b])/).map((part, index) => (index % 2 ? html`<span class="mark">${MARKS[part]}</span>` : part));
+
 function Line({ text }) {
   if (text === null) return html`<div class="faint">⋯</div>`;
-  return html`<div class=${{ "+": "added", "-": "removed" }[text[0]]}>${text[0]} ${text.slice(1)}</div>`;
+  return html`<div class=${{ "+": "added", "-": "removed" }[text[0]]}>${text[0]} ${marked(text.slice(1))}</div>`;
 }
 
 export function Difference({ lines, is_cut, is_same, is_masked }) {

@@ -26,6 +26,10 @@ export const Checkbox = ({ isChecked, onChange, children }) => html`
     <input type="checkbox" checked=${isChecked} onChange=${(event) => onChange(event.target.checked)} />${children}
   </label>`;
 
+export const KeyInput = ({ title, value, onChange }) => html`
+  <input class="mono" aria-label=${title} placeholder=${title} required spellcheck=${false} value=${value}
+    onInput=${(event) => onChange(event.target.value)} />`;
+
 // A narrow window has no head row, and writes each title into its cells.
 const asProperties = (columns) =>
   Object.fromEntries(columns.map((title, index) => [`--title-${index + 1}`, JSON.stringify(title)]));
@@ -42,12 +46,12 @@ export const Table = ({ columns, children }) => html`
 export const Card = ({ title, tools, children }) => html`
   <section class="card" aria-label=${title}><header><h2>${title}</h2>${tools}</header>${children}</section>`;
 
-export function Dialog({ title, onClose, children }) {
+export function Dialog({ title, isWide, onClose, children }) {
   const dialog = useRef();
   useLayoutEffect(() => {
     const opener = document.activeElement;
     dialog.current.showModal();
     return () => setTimeout(() => opener.focus());
   }, []);
-  return html`<dialog ref=${dialog} aria-label=${title} onClose=${onClose}><h2>${title}</h2>${children}</dialog>`;
+  return html`<dialog ref=${dialog} class=${isWide ? "wide" : ""} aria-label=${title} onClose=${onClose}><h2>${title}</h2>${children}</dialog>`;
 }

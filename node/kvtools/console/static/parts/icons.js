@@ -5,6 +5,7 @@ const PATHS = {
   overview: "M3 12h4l3-7 4 14 3-7h4",
   keys: "M4 16a4 4 0 1 0 8 0 4 4 0 1 0-8 0M11 13l9-9M16 8l3 3",
   usage: "M4 6h16M4 12h10M4 18h5",
+  load: "M5 19a9 9 0 1 1 14 0M12 14l4-5",
   leases: "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 7v5l3 2",
   locks: "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4",
   users: "M8 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c0-4 4-6 8-6s8 2 8 6",

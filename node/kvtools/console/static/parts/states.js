@@ -11,6 +11,9 @@ export const Empty = ({ icon, title, children }) => html`
 export const Notice = ({ level = "", action, children }) => html`
   <div class="notice ${level}" role=${level === "bad" ? "alert" : undefined}><span>${children}</span>${action}</div>`;
 
+export const ConfinedNotice = ({ session }) =>
+  session.is_confined && html`<${Notice}>This covers only the keys that you may read.<//>`;
+
 export const Failure = ({ call }) =>
   call.error && html`
     <${Notice} level="bad" action=${html`<button onClick=${call.again}>Try again</button>`}>${call.error}<//>`;

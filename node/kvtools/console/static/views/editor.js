@@ -1,117 +1,172 @@
-// The dialogs that write: edit or create a key, and delete a key or folder.
-import { ask, useCall } from "../api.js";
-import { counted, hex, label, link, number, toBytes, toKey } from "../format.js";
+// The dialog that edits, creates or restores a value.  It shows the difference before it saves.
+import { useCall } from "../api.js";
+import { asHex, asText, converted, draftId, drafts, guessLanguage } from "../drafts.js";
+import { counted, label, link, number, toKey } from "../format.js";
 import { Difference } from "../parts/code.js";
-import { Checkbox, Dialog } from "../parts/controls.js";
+import { Choice, Dialog, KeyInput } from "../parts/controls.js";
 import { Notice, Result } from "../parts/states.js";
-import { html, useEffect, useState } from "../preact.js";
+import { TextEditor } from "../parts/text-editor.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../preact.js";
+import { useWrite } from "./actions.js";
 import { SecretNotice } from "./value.js";
 
-/** Returns a function that makes a call at most once at a time, and the state of that call. */
-function useWrite(call, onAnswer) {
-  const [state, setState] = useState({});
-  const write = (args) => {
-    if (state.isBusy) return;
-    setState({ isBusy: true });
-    ask(call, args).then(
-      (answer) => {
-        setState({});
-        onAnswer(answer);
-      },
-      (error) => setState({ failure: html`<${Notice} level="bad">${error.message}<//>` }),
-    );
-  };
-  return [write, state];
-}
+const LANGUAGES = { plain: "Plain text", json: "JSON", yaml: "YAML" };
+const PAUSE_MS = 400;
 
-function editable({ base64, is_text }) {
-  const bytes = atob(base64);
-  if (is_text) return new TextDecoder("utf-8", { ignoreBOM: true }).decode(toBytes(bytes));
-  return bytes.replace(/[^]/g, (byte, index) => hex(byte) + (index % 16 === 15 ? "\n" : " "));
-}
+export const DraftNotice = ({ name, isNew, onOpen }) =>
+  drafts.has(draftId(name, isNew)) && html`
+    <${Notice} level="warning" action=${html`<button onClick=${onOpen}>Continue editing</button>`}>
+      You have an unsaved draft of ${isNew ? "a new key" : "this value"}.
+    <//>`;
 
-function Conflict({ conflict, isNew }) {
-  const what = !conflict.revision
-    ? "This key was deleted while you were editing it. Saving creates it again, without a lease."
-    : `${isNew ? "This key exists already" : "This key was changed while you were editing it"}, at revision ${number(conflict.revision)}. Saving replaces that value:`;
-  return html`
-    <${Notice} level="bad"><b>Conflict: nothing was saved.</b> ${what}<//>
-    ${conflict.revision > 0 && html`<${Difference} ...${conflict.difference} />`}`;
-}
+const Problem = ({ problem, language }) =>
+  problem && html`<${Notice} level="warning"><b>This is not valid ${LANGUAGES[language]}.</b> ${problem}.<//>`;
 
-export function EditDialog({ name, isNew, revision = 0, reveals = false, onReveal, onClose }) {
-  const [keyText, setKeyText] = useState(label(name));
-  const [draft, setDraft] = useState(isNew ? { text: "", isHex: false } : null);
-  const [conflict, setConflict] = useState(null);
-  const original = useCall("raw", draft ? null : { key: name, revision, reveals });
+/** Checks the syntax whenever the user pauses. */
+function Syntax({ text, language }) {
+  const [settled, setSettled] = useState(text);
   useEffect(() => {
-    if (original.data && !original.data.is_masked) setDraft({ text: editable(original.data), isHex: !original.data.is_text });
-  }, [original.data]);
+    const timer = setTimeout(() => setSettled(text), PAUSE_MS);
+    return () => clearTimeout(timer);
+  }, [text]);
+  return html`<${Problem} ...${useCall("check", { text: settled, language }, { keeps: true }).data} />`;
+}
 
-  const key = isNew ? toKey(keyText) : name;
-  const [put, { isBusy, failure }] = useWrite("put", (answer) => {
-    if (answer.conflict) return setConflict({ ...answer.conflict, key });
-    onClose();
-    location.hash = link("key", key);
-  });
-  const shown = conflict?.key === key ? conflict : null;
-  const submit = (event) => {
-    event.preventDefault();
-    put({ key, text: draft.text, is_hex: draft.isHex, revision: shown?.revision ?? revision, reveals });
-  };
+function Conflict({ revision, isNew }) {
+  const what = !revision
+    ? "This key was deleted in the meantime. Saving creates it again, without a lease."
+    : `${isNew ? "This key exists already" : "This key was changed in the meantime"}, at revision ${number(revision)}. Saving replaces that value:`;
+  return html`<${Notice} level="bad"><b>Conflict: nothing was saved.</b> ${what}<//>`;
+}
+
+/** Saves the draft only over the revision whose difference it shows. */
+function Review({ name, draft, language, reveals, onReveal, verb, onSaved, children }) {
+  const value = { key: name, text: draft.text, is_hex: draft.isHex, reveals };
+  const call = useCall("review", { ...value, language });
+  const [put, { isBusy, failure }] = useWrite("put", ({ conflict }) => (conflict ? call.again() : onSaved()));
+  const { revision, difference, problem, sizes } = call.data ?? {};
+  const hasConflict = call.data && revision !== draft.revision;
+  const isRisky = hasConflict || problem;
+  const canSave = call.data && !(revision && difference.is_same);
+  const button = useRef();
+  useLayoutEffect(() => {
+    if (canSave && !isRisky) button.current.focus();
+  }, [canSave]);
+  const body = () => html`
+    ${hasConflict && html`<${Conflict} revision=${revision} isNew=${!draft.revision} />`}
+    <${Problem} problem=${problem} language=${language} />
+    ${difference.is_masked && html`<${SecretNotice} onReveal=${onReveal} />`}
+    ${(revision > 0 || sizes[1] > 0) && html`<${Difference} ...${difference} />`}`;
   return html`
-    <${Dialog} title=${isNew ? "New key" : "Edit value"} onClose=${onClose}>
-      <form onSubmit=${submit}>
-        ${isNew
-          ? html`<input class="mono" aria-label="Key" placeholder="Key" required spellcheck=${false} value=${keyText}
-              onInput=${(event) => setKeyText(event.target.value)} />`
-          : html`<p class="mono">${label(name)}</p>`}
-        ${draft
-          ? html`<textarea class="mono" aria-label="New value" rows=${shown ? 7 : 14} spellcheck=${false} value=${draft.text}
-              ref=${isNew ? undefined : focus} onInput=${(event) => setDraft({ ...draft, text: event.target.value })} />`
-          : html`<${Result} call=${original}>${({ is_masked }) => is_masked && html`<${SecretNotice} onReveal=${onReveal} />`}<//>`}
-        ${shown && html`<${Conflict} conflict=${shown} isNew=${isNew} />`}
-        ${failure}
-        <div class="tools">
-          ${draft && html`
-            <${Checkbox} isChecked=${draft.isHex} onChange=${(isHex) => setDraft({ ...draft, isHex })}>Read as hex<//>`}
-          <button type="button" class="last" onClick=${onClose}>Cancel</button>
-          <button class=${shown ? "danger solid" : "primary"} disabled=${!draft} aria-busy=${isBusy}>
-            ${shown ? "Save anyway" : "Save"}
-          </button>
-        </div>
-      </form>
+    <${Result} call=${call}>${body}<//>
+    ${failure}
+    <div class="tools">
+      ${sizes && html`<span class="faint">${revision ? `${number(sizes[0])} →` : "A new key without a lease,"} ${counted(sizes[1], "byte")}</span>`}
+      ${children}
+      <button ref=${button} class=${isRisky ? "danger solid" : "primary"} disabled=${!canSave} aria-busy=${isBusy}
+        onClick=${() => put({ ...value, revision })}>${verb}${isRisky && " anyway"}</button>
+    </div>`;
+}
+
+function Editor({ name, isNew, first, onClose, ...secret }) {
+  const id = draftId(name, isNew);
+  const form = useRef();
+  const [draft, setDraft] = useState(first);
+  const [isReviewing, setReviewing] = useState(false);
+  const [refusal, setRefusal] = useState("");
+  const key = isNew ? toKey(draft.keyText) : name;
+  const language = draft.language ?? guessLanguage(key, draft.text);
+
+  const change = (changed) => {
+    setRefusal("");
+    setDraft((before) => ({ ...before, ...changed }));
+  };
+  useLayoutEffect(() => {
+    if (draft.isEdited) drafts.set(id, draft);
+  }, [draft]);
+  const convert = (wanted) => {
+    try {
+      if ((wanted === "hex") !== draft.isHex) change(converted(draft));
+    } catch (error) {
+      setRefusal(error.message);
+    }
+  };
+  const review = (event) => {
+    event.preventDefault();
+    setReviewing(true);
+  };
+  const discard = () => {
+    drafts.delete(id);
+    onClose();
+  };
+  const showSaved = () => {
+    discard();
+    location.hash = link("key", key);
+  };
+  // The form is only hidden during the review, which keeps the cursor and the steps to undo.
+  return html`
+    ${(isReviewing || !isNew) && html`<p class="mono">${label(key)}</p>`}
+    <form ref=${form} hidden=${isReviewing} onSubmit=${review}>
+      ${isNew && html`<${KeyInput} title="Key" value=${draft.keyText} onChange=${(keyText) => change({ keyText, isEdited: true })} />`}
+      <div class="tools">
+        <${Choice} title="Edit as" options=${{ text: "Text", hex: "Hex" }} value=${draft.isHex ? "hex" : "text"} onChange=${convert} />
+        ${!draft.isHex && html`
+          <select aria-label="Language" value=${language} onChange=${(event) => change({ language: event.target.value })}>
+            ${Object.entries(LANGUAGES).map(([value, title]) => html`<option value=${value}>${title}</option>`)}
+          </select>
+          <span class="faint last">${draft.ending} line endings</span>`}
+      </div>
+      <${TextEditor} key=${draft.isHex ? "hex" : "text"} text=${draft.text} ending=${draft.ending} language=${draft.isHex ? "plain" : language}
+        hasFocus=${!isNew && !isReviewing} onChange=${(text) => change({ text, isEdited: true })} onSubmit=${() => form.current.requestSubmit()} />
+      ${refusal && html`<${Notice} level="bad">${refusal}<//>`}
+      ${!isReviewing && !draft.isHex && draft.text && language !== "plain" && html`<${Syntax} text=${draft.text} language=${language} />`}
+      <div class="tools">
+        <button type="button" class="last" onClick=${discard}>${draft.isEdited ? "Discard draft" : "Cancel"}</button>
+        <button class="primary">Review changes</button>
+      </div>
+    </form>
+    ${isReviewing && html`
+      <${Review} name=${key} draft=${draft} language=${language} ...${secret} verb="Save" onSaved=${showSaved}>
+        <button class="last" onClick=${() => setReviewing(false)}>Back to the editor</button>
+      <//>`}`;
+}
+
+/** Reads the value at `revision`, and passes it to `children` as a draft.  A lost connection doesn't take it away. */
+function Stored({ name, revision, reveals, onReveal, children }) {
+  const draft = useRef();
+  const call = useCall("raw", draft.current ? null : { key: name, revision, reveals });
+  if (!draft.current && call.data && !call.data.is_masked) {
+    const bytes = atob(call.data.base64);
+    const content = asText(bytes) ?? asHex(bytes);
+    const language = guessLanguage(name, content.text);
+    draft.current = { ...content, revision, isSecret: reveals, language: language === "plain" ? null : language };
+  }
+  if (draft.current) return children(draft.current);
+  return html`<${Result} call=${call}>${() => html`<${SecretNotice} onReveal=${onReveal} />`}<//>`;
+}
+
+export function EditDialog({ isNew, revision, onClose, ...shared }) {
+  const { name, reveals, onReveal } = shared;
+  const [ready] = useState(() => drafts.get(draftId(name, isNew)) ?? (isNew && { ...asText(""), keyText: label(name), revision: 0 }));
+  const editor = (first) =>
+    first.isSecret && !reveals
+      ? html`<${SecretNotice} onReveal=${onReveal} />`
+      : html`<${Editor} ...${shared} isNew=${isNew} first=${first} onClose=${onClose} />`;
+  return html`
+    <${Dialog} title=${isNew ? "New key" : "Edit value"} isWide onClose=${onClose}>
+      ${ready ? editor(ready) : html`<${Stored} ...${shared} revision=${revision}>${editor}<//>`}
     <//>`;
 }
 
-function focus(element) {
-  queueMicrotask(() => element?.focus());
-}
-
-export function DeleteDialog({ name, isFolder = false, onClose }) {
-  const target = { key: name, is_folder: isFolder };
-  const weight = useCall("weigh", target);
-  const [wasRefused, setRefused] = useState(false);
-  const [remove, { isBusy, failure }] = useWrite("delete", ({ deleted }) => {
-    if (deleted !== null) return onClose();
-    setRefused(true);
-    weight.again();
-  });
-  const { count, revision } = weight.data ?? {};
-  const what = isFolder ? "The folder got new keys" : "The key was changed";
+/** Writes the value of the revision `source` again.  `revision` is the key's current one, or 0. */
+export function RestoreDialog({ source, revision, onRestored, onClose, ...shared }) {
+  const review = (draft) => html`
+    <${Review} ...${shared} draft=${{ ...draft, revision }} language=${draft.language ?? "plain"} verb="Restore" onSaved=${onRestored}>
+      <button class="last" onClick=${onClose}>Cancel</button>
+    <//>`;
   return html`
-    <${Dialog} title=${isFolder ? "Delete folder" : "Delete key"} onClose=${onClose}>
-      <p class="mono">${label(name)}</p>
-      ${wasRefused && html`<${Notice} level="bad"><b>Nothing was deleted.</b> ${what} in the meantime.<//>`}
-      <${Result} call=${weight}>
-        ${() => html`<p>This deletes <b>${counted(count, "key")}</b>${isFolder && " with this prefix"}.</p>`}
-      <//>
-      ${failure}
-      <div class="tools">
-        <button class="last" onClick=${onClose}>Cancel</button>
-        <button class="danger solid" disabled=${!count} aria-busy=${isBusy} onClick=${() => remove({ ...target, revision })}>
-          Delete${count > 0 && ` ${counted(count, "key")}`}
-        </button>
-      </div>
+    <${Dialog} title="Restore revision ${number(source)}" isWide onClose=${onClose}>
+      <p class="mono">${label(shared.name)}</p>
+      <${Stored} ...${shared} revision=${source}>${review}<//>
     <//>`;
 }

@@ -17,10 +17,11 @@ function Changes({ name, old, revision, reveals, onReveal }) {
   return html`<${Result} call=${call}>${body}<//>`;
 }
 
-function Version({ older, ...shared }) {
+function Version({ older, action, ...shared }) {
   const [tab, setTab] = useState("changes");
   const [base, setBase] = useState(null);
-  if (!older.length) return html`<${Value} ...${shared} />`;
+  const button = action(shared.revision);
+  if (!older.length) return html`${button && html`<div class="tools bar">${button}</div>`}<${Value} ...${shared} />`;
   const old = older.includes(base) ? base : older[0];
   return html`
     <div class="tools bar">
@@ -29,6 +30,7 @@ function Version({ older, ...shared }) {
         <select aria-label="Compare with" value=${old} onChange=${(event) => setBase(Number(event.target.value))}>
           ${older.map((revision) => html`<option value=${revision}>since revision ${number(revision)}</option>`)}
         </select>`}
+      ${button}
     </div>
     ${tab === "changes" ? html`<${Changes} key=${shared.reveals} ...${shared} old=${old} />` : html`<${Value} ...${shared} />`}`;
 }

@@ -3,8 +3,10 @@ import { useCall } from "../api.js";
 import { foldersOf, link, number } from "../format.js";
 import { Checkbox, KeyLink, Path } from "../parts/controls.js";
 import { Empty, Failure, Loading } from "../parts/states.js";
+import { mayWriteAll, mayWriteSome } from "../permissions.js";
 import { html, useState } from "../preact.js";
-import { DeleteDialog, EditDialog } from "./editor.js";
+import { DeleteDialog } from "./actions.js";
+import { DraftNotice, EditDialog } from "./editor.js";
 import { Record } from "./record.js";
 import { Matches, SearchForm } from "./search.js";
 import { Tree } from "./tree.js";
@@ -20,17 +22,22 @@ const withLatest = (before, report) => ({
 
 function FolderPane({ folder, live, isLive, session }) {
   const [dialog, setDialog] = useState(null);
-  const close = () => setDialog(null);
+  const [reveals, setReveals] = useState(false);
+  const close = () => {
+    setDialog(null);
+    setReveals(false);
+  };
   const changes = (live.data?.latest ?? []).filter(({ key }) => key.startsWith(folder)).slice(0, SHOWN_CHANGES);
   return html`
     <header>
-      <h2>${folder ? html`<${Path} name=${folder} view="keys" />` : "All keys"}</h2>
+      <h2>${folder ? html`<${Path} name=${folder} view="keys" />` : session.is_confined ? "Your keys" : "All keys"}</h2>
       <span class="tools">
         <a class="button" href=${link("usage", folder)}>What fills it?</a>
-        ${session.can_write && html`<button onClick=${() => setDialog("new")}>New key</button>`}
-        ${session.can_write && folder && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete…</button>`}
+        ${mayWriteSome(session, folder) && html`<button onClick=${() => setDialog("new")}>New key</button>`}
+        ${folder && mayWriteAll(session, folder) && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete…</button>`}
       </span>
     </header>
+    ${!dialog && html`<${DraftNotice} name=${folder} isNew onOpen=${() => setDialog("new")} />`}
     ${changes.length
       ? html`
         <p class="caption"><span>Latest changes</span><span>Revision</span></p>
@@ -46,7 +53,7 @@ function FolderPane({ folder, live, isLive, session }) {
         <${Empty} icon="keys" title="Choose a key to see its value">
           ${isLive ? "Changes in this folder appear here as they happen." : "Live changes are off."}
         <//>`}
-    ${dialog === "new" && html`<${EditDialog} name=${folder} isNew onClose=${close} />`}
+    ${dialog === "new" && html`<${EditDialog} name=${folder} isNew reveals=${reveals} onReveal=${setReveals} onClose=${close} />`}
     ${dialog === "delete" && html`<${DeleteDialog} name=${folder} isFolder onClose=${close} />`}`;
 }
 
@@ -67,7 +74,7 @@ export function Keys({ route, session }) {
         <${Failure} call=${live} />
         ${query && html`<${Matches} key=${JSON.stringify(query)} query=${query} chosen=${route.key} />`}
         <div class="scrolls" hidden=${!!query}>
-          ${wasWatching ? html`<${Tree} chosen=${route.key} isKey=${isKey} report=${live.data} />` : html`<${Loading} />`}
+          ${wasWatching ? html`<${Tree} chosen=${route.key} isKey=${isKey} isConfined=${session.is_confined} report=${live.data} />` : html`<${Loading} />`}
         </div>
         <footer>
           <${Checkbox} isChecked=${isLive} onChange=${setLive}>Live changes<//>

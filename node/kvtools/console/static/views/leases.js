@@ -3,7 +3,7 @@ import { useCall } from "../api.js";
 import { counted, duration, number } from "../format.js";
 import { Card, KeyLink, Table } from "../parts/controls.js";
 import { Icon } from "../parts/icons.js";
-import { Empty, Meter, Result } from "../parts/states.js";
+import { Empty, Meter, Notice, Result } from "../parts/states.js";
 import { html, useEffect, useState } from "../preact.js";
 
 const OPTIONS = { keeps: true, everyMs: 2000, reduce: (_, answer) => ({ ...answer, readAt: performance.now() }) };
@@ -20,6 +20,11 @@ function Countdown({ lease, readAt }) {
     <span class="beside">
       <${Meter} share=${share} level=${share < 0.2 ? "warning" : ""} /><span role="timer">${duration(Math.ceil(left))}</span>
     </span>`;
+}
+
+export function TimeLeft({ id }) {
+  const { data, error } = useCall("time_left", { lease: id }, OPTIONS);
+  return error ? html`<span title=${error}>Unknown</span>` : data ? html`<${Countdown} lease=${data} readAt=${data.readAt} />` : "…";
 }
 
 function AttachedKeys({ lease: { keys, count } }) {
@@ -40,7 +45,8 @@ export function Leases({ route }) {
         onInput=${(event) => setWanted({ text: event.target.value, page: 0 })} />
     </label>`;
 
-  const body = ({ leases, total, page, pages, readAt }) => {
+  const body = ({ leases, total, page, pages, readAt, is_own }) => {
+    if (!total && is_own) return html`<${Empty} icon="leases" title="None of your keys has ${wanted.text ? "this" : "a"} lease" />`;
     if (!total) {
       return wanted.text
         ? html`<${Empty} icon="leases" title="No such lease">It may have expired.<//>`
@@ -67,5 +73,6 @@ export function Leases({ route }) {
           </span>`}
       </footer>`;
   };
-  return html`<${Card} title="Leases" tools=${tools}><${Result} call=${call}>${body}<//><//>`;
+  const scope = call.data?.is_own && html`<${Notice}>This covers only the leases of keys that you may read.<//>`;
+  return html`<${Card} title="Leases" tools=${tools}>${scope}<${Result} call=${call}>${body}<//><//>`;
 }

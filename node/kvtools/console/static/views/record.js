@@ -3,9 +3,12 @@ import { useCall } from "../api.js";
 import { link, number, size } from "../format.js";
 import { Choice, LeaseLink, Path } from "../parts/controls.js";
 import { Empty, Notice, Result } from "../parts/states.js";
+import { mayWrite } from "../permissions.js";
 import { html, useState } from "../preact.js";
-import { DeleteDialog, EditDialog } from "./editor.js";
+import { CopyDialog, DeleteDialog, TtlDialog } from "./actions.js";
+import { DraftNotice, EditDialog, RestoreDialog } from "./editor.js";
 import { History } from "./history.js";
+import { TimeLeft } from "./leases.js";
 import { Value } from "./value.js";
 
 /** After a deletion, the key's history is still there, just before that revision. */
@@ -18,6 +21,7 @@ const Facts = ({ record }) => html`
     <div><dt>Changed at revision</dt><dd>${number(record.revision)}</dd></div>
     <div><dt>Created at revision</dt><dd>${number(record.created)}</dd></div>
     <div><dt>Lease</dt><dd>${record.lease ? html`<${LeaseLink} id=${record.lease} />` : "None"}</dd></div>
+    ${record.lease && html`<div><dt>Expires in</dt><dd><${TimeLeft} key=${record.lease} id=${record.lease} /></dd></div>`}
   </dl>`;
 
 export function Record({ name, folder, session }) {
@@ -28,6 +32,16 @@ export function Record({ name, folder, session }) {
   const close = () => setDialog(null);
   const { record, lastRevision } = call.data ?? {};
   const shared = { name, reveals, onReveal: setReveals };
+  const canWrite = mayWrite(session, name);
+  // A dialog keeps the record that the user saw when opening it.
+  const open = (View, options) => setDialog({ View, props: { record, revision: record?.revision ?? 0, ...options } });
+  const onRestored = () => {
+    close();
+    setTab("value");
+  };
+  const restore = (source) =>
+    canWrite && source !== record?.revision && html`
+      <button class="last" onClick=${() => open(RestoreDialog, { source, onRestored })}>Restore this version</button>`;
 
   const body = () => {
     if (!lastRevision) return html`<${Empty} icon="value" title="This key doesn't exist">It appears here when it is written.<//>`;
@@ -37,7 +51,7 @@ export function Record({ name, folder, session }) {
         : html`<${Notice} level="warning">This key was deleted at revision ${number(lastRevision + 1)}.<//>`}
       ${record && tab === "value"
         ? html`<${Value} ...${shared} revision=${record.revision} />`
-        : html`<${History} ...${shared} revision=${lastRevision} />`}`;
+        : html`<${History} ...${shared} revision=${lastRevision} action=${restore} />`}`;
   };
   return html`
     <header>
@@ -46,12 +60,15 @@ export function Record({ name, folder, session }) {
       ${record && html`
         <span class="tools">
           <${Choice} title="Show" options=${{ value: "Value", history: "History" }} value=${tab} onChange=${setTab} />
-          ${session.can_write && html`
-            <button onClick=${() => setDialog({ edits: record.revision })}>Edit</button>
-            <button class="danger" onClick=${() => setDialog({ deletes: true })}>Delete…</button>`}
+          ${canWrite && html`<button onClick=${() => open(EditDialog)}>Edit</button>`}
+          ${session.can_write && html`<button onClick=${() => open(CopyDialog)}>Copy to…</button>`}
+          ${canWrite && html`
+            <button onClick=${() => open(CopyDialog, { moves: true })}>Rename…</button>
+            <button onClick=${() => open(TtlDialog)}>TTL…</button>
+            <button class="danger" onClick=${() => open(DeleteDialog)}>Delete…</button>`}
         </span>`}
     </header>
+    ${!dialog && html`<${DraftNotice} name=${name} onOpen=${() => open(EditDialog)} />`}
     <${Result} call=${call}>${body}<//>
-    ${dialog?.edits && html`<${EditDialog} ...${shared} revision=${dialog.edits} onClose=${close} />`}
-    ${dialog?.deletes && html`<${DeleteDialog} name=${name} onClose=${close} />`}`;
+    ${dialog && html`<${dialog.View} ...${shared} ...${dialog.props} onClose=${close} />`}`;
 }

@@ -83,8 +83,9 @@ function Folder({ folder, level, tree }) {
     ${next && html`<${Item} key="more" level=${level} class="action" onChoose=${more}>Show more<//>`}
     ${next === undefined && call.isRunning && html`<${Loading} />`}
     ${total > 0 && html`<p class="total">${counted(total, "key")}</p>`}
-    ${!folder && next === null && !rows.length && html`
-      <${Empty} icon="keys" title="No keys yet">Write one with <code>kvctl put hello world</code>.<//>`}`;
+    ${!folder && next === null && !rows.length && (tree.isConfined
+      ? html`<${Empty} icon="keys" title="No keys that you may read" />`
+      : html`<${Empty} icon="keys" title="No keys yet">Write one with <code>kvctl put hello world</code>.<//>`)}`;
 }
 
 /** The keys of the ARIA tree pattern. */
@@ -110,7 +111,7 @@ function onKeyDown(event) {
   action();
 }
 
-export function Tree({ chosen, isKey, report }) {
+export function Tree({ chosen, isKey, isConfined, report }) {
   const [open, setAll] = useState(() => new Set(foldersOf(chosen)));
   const [hasFocus, setFocus] = useState(false);
   useEffect(() => {
@@ -129,6 +130,6 @@ export function Tree({ chosen, isKey, report }) {
   return html`
     <div role="tree" aria-label="Keys" tabindex=${hasFocus ? -1 : 0} onKeyDown=${onKeyDown} onfocusin=${onFocusIn}
         onfocusout=${() => setFocus(false)}>
-      <${Folder} folder="" level=${1} tree=${{ open, setOpen, chosen, isKey, report }} />
+      <${Folder} folder="" level=${1} tree=${{ open, setOpen, chosen, isKey, isConfined, report }} />
     </div>`;
 }

@@ -2,7 +2,7 @@
 import { useCall } from "../api.js";
 import { counted, label, link, number, size } from "../format.js";
 import { Card, KeyLink, Path, Table } from "../parts/controls.js";
-import { Empty, Failure, Meter, Notice, Progress } from "../parts/states.js";
+import { ConfinedNotice, Empty, Failure, Meter, Notice, Progress } from "../parts/states.js";
 import { html } from "../preact.js";
 
 // Below this, the difference between values and database is not worth a remark.
@@ -55,10 +55,11 @@ export function Usage({ route, session, overview }) {
         The rest is history, free space and overhead: see <code>kvctl compaction</code> and <code>kvctl defrag</code>.
       <//>`}
     <${Card} title="What fills my store?" tools=${tools}>
+      <${ConfinedNotice} session=${session} />
       <${Progress} call=${call} />
       <${Failure} call=${call} />
       ${data?.scanned > 0 && html`<${Entries} data=${data} />`}
-      ${isDone && !data.scanned && html`<${Empty} icon="usage" title="Nothing is stored here" />`}
+      ${isDone && !data.scanned && html`<${Empty} icon="usage" title=${session.is_confined ? "None of your keys is here" : "Nothing is stored here"} />`}
     <//>
     ${data?.scanned > 0 && html`
       <${Card} title="Largest keys">

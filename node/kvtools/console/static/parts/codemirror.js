@@ -1,0 +1,62 @@
+// Sets up CodeMirror.  It is large, so only text-editor.js imports this file, when an editor opens.
+import * as cm from "../vendor/codemirror.js";
+
+const LANGUAGES = { json: cm.json, yaml: cm.yaml };
+const tint = (percent) => `color-mix(in srgb, var(--accent) ${percent}%, transparent)`;
+
+const COLOURS = cm.HighlightStyle.define([
+  { tag: cm.tags.propertyName, color: "var(--accent)" },
+  { tag: [cm.tags.string, cm.tags.content], color: "var(--good)" },
+  { tag: [cm.tags.number, cm.tags.bool, cm.tags.null, cm.tags.labelName, cm.tags.typeName], color: "var(--warning)" },
+  { tag: [cm.tags.comment, cm.tags.meta], color: "var(--faint)" },
+]);
+
+const THEME = cm.EditorView.theme({
+  "&": { height: "100%", fontSize: "12.5px" },
+  "&.cm-focused": { outline: "none" },
+  ".cm-scroller": { fontFamily: "var(--mono)", fontVariantLigatures: "none", lineHeight: "1.6", scrollbarWidth: "thin" },
+  ".cm-gutters, .cm-panels": { background: "var(--card)", borderColor: "var(--line)", color: "var(--faint)" },
+  ".cm-lineNumbers .cm-gutterElement": { padding: "0 8px" },
+  ".cm-cursor": { borderColor: "var(--text)" },
+  ".cm-selectionBackground": { background: `${tint(25)} !important` },
+  ".cm-specialChar": { color: "var(--bad)" },
+  ".cm-button, .cm-textfield": { background: "var(--sunken)", border: "1px solid var(--line)", borderRadius: "5px", fontSize: "12px" },
+  ".cm-panel button": { color: "var(--text)" },
+});
+
+/** Left to itself, Chromium replaces a selection with inline styles, which the content security policy blocks. */
+function beforeinput({ inputType, data }, view) {
+  if (inputType !== "insertText" || !data || view.composing || view.state.selection.main.empty) return false;
+  view.dispatch(view.state.replaceSelection(data), { userEvent: "input.type", scrollIntoView: true });
+  return true;
+}
+
+/** `ending` is what `lineEnding` says about the text. */
+export function createEditor(host, { text, ending, onChange, onSubmit }) {
+  const language = new cm.Compartment();
+  // In a shadow root, CodeMirror needs no <style> element, which the content security policy forbids.
+  const root = host.attachShadow({ mode: "open" });
+  const submit = () => {
+    onSubmit();
+    return true;
+  };
+  const report = ({ docChanged, state: { doc } }) => docChanged && onChange(doc.sliceString(0, doc.length, ending === "CRLF" ? "\r\n" : "\n"));
+  const view = new cm.EditorView({
+    doc: text,
+    root,
+    parent: root,
+    extensions: [
+      // By default, all endings become the same.  With this, each CR stays as a visible character.
+      ending === "Mixed" ? cm.EditorState.lineSeparator.of("\n") : [],
+      language.of([]),
+      [THEME, cm.syntaxHighlighting(COLOURS), cm.highlightSpecialChars(), cm.EditorView.lineWrapping],
+      [cm.lineNumbers(), cm.history(), cm.drawSelection(), cm.bracketMatching()],
+      cm.keymap.of([{ key: "Mod-Enter", run: submit }, { key: "Mod-s", run: submit }]),
+      cm.keymap.of([...cm.searchKeymap, ...cm.defaultKeymap, ...cm.historyKeymap]),
+      cm.EditorView.contentAttributes.of({ "aria-label": "New value" }),
+      cm.EditorView.domEventHandlers({ beforeinput }),
+      cm.EditorView.updateListener.of(report),
+    ],
+  });
+  return { view, setLanguage: (name) => view.dispatch({ effects: language.reconfigure(LANGUAGES[name]?.() ?? []) }) };
+}

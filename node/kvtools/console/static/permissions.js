@@ -1,0 +1,18 @@
+// What the page offers to this user.  The cluster checks each request again.
+
+const NO_END = "\x00";
+
+function prefixEnd(folder) {
+  const stem = folder.replace(/\xff+$/, "");
+  return stem ? stem.slice(0, -1) + String.fromCharCode(stem.charCodeAt(stem.length - 1) + 1) : NO_END;
+}
+
+const isBefore = (key, end) => end === NO_END || key < end;
+
+export const mayWrite = (session, key) => session.writable.some(([first, end]) => first <= key && isBefore(key, end));
+
+export const mayWriteSome = (session, folder) =>
+  session.writable.some(([first, end]) => isBefore(folder, end) && isBefore(first, prefixEnd(folder)));
+
+export const mayWriteAll = (session, folder) =>
+  session.writable.some(([first, end]) => first <= folder && (end === NO_END || !isBefore(end, prefixEnd(folder))));
