@@ -41,6 +41,8 @@ class Manifest(NamedTuple):
     hash: Hash | None
     #: CRC-32 of the events of that revision, or 0 if they are unknown.
     fingerprint: int = 0
+    #: The digests of the public keys for which the file is encrypted.  Version 0.2.0 recorded none.
+    recipients: tuple[str, ...] = ()
 
 
 class Archive:
@@ -54,6 +56,7 @@ class Archive:
         self.has_key = key is not None
         #: False if the key is a public one, which only writes.
         self.can_read = key is None or bool(key.identities)
+        self._recipients = tuple(_digest(str(each).encode()) for each in key.recipients) if key else ()
 
     def generation(self, number: int) -> "Archive":
         """Return a generation as an archive of its own."""
@@ -126,7 +129,7 @@ class Archive:
                 yield piece
 
         size_bytes = self.store.put(name, stored(), size_hint=size_hint)
-        return Manifest(name, size_bytes, digest.hexdigest(), None)
+        return Manifest(name, size_bytes, digest.hexdigest(), None, recipients=self._recipients)
 
     def put_manifest(self, snapshot: Snapshot, manifest: Manifest) -> Snapshot:
         data = json.dumps({**manifest._asdict(), "hash": manifest.hash and manifest.hash._asdict()}).encode()
@@ -173,7 +176,12 @@ class Archive:
     def manifest(self, snapshot: Snapshot) -> Manifest:
         fields = json.loads(self._read(snapshot.name))
         found = fields["hash"] and Hash(**fields["hash"])
-        return Manifest(fields["file"], fields["size_bytes"], fields["sha256"], found, fields["fingerprint"])
+        stored = fields["file"], fields["size_bytes"], fields["sha256"]
+        return Manifest(*stored, found, fields["fingerprint"], tuple(fields.get("recipients", ())))
+
+    def lacks_key(self, snapshot: Snapshot) -> bool:
+        """Return whether a snapshot isn't known to be encrypted for each of the present keys."""
+        return not set(self._recipients) <= set(self.manifest(snapshot).recipients)
 
     def snapshot(self, snapshot: Snapshot, on_progress: Progress = None) -> Iterator[bytes]:
         """Yield a snapshot's bytes.  Damage may show only at the end."""

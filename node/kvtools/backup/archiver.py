@@ -19,7 +19,7 @@ from kvtools.backup.recorder import Recorder
 from kvtools.backup.snapshots import take_snapshot
 from kvtools.backup.status import Settings, Status
 from kvtools.backup.upkeep import Upkeep
-from kvtools.changes.errors import BackupError
+from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.prefer_follower import spare_leader
 from kvtools.changes.threads import in_thread, until_one_fails, wait_for_event
 from kvtools.stores import StoreError
@@ -115,6 +115,9 @@ class Archiver:
             if (newest := status.snapshot) is None:
                 return f"{self._archive.store} has no snapshot any more"
             files = self._archive.generation(status.generation)
+            with suppress(DamagedFileError):  # `problem_of` describes it
+                if tries_key and await in_thread(lambda: files.lacks_key(newest)):
+                    return "the newest snapshot may not open with each of the present keys"
             return await in_thread(lambda: files.problem_of(newest, tries_key=tries_key))
 
         with suppress(StoreError):

@@ -139,15 +139,18 @@ async def test_a_snapshot_that_another_run_has_replaced_is_not_missed(
     assert archive.catalog().snapshots == [other]
 
 
-async def test_a_new_key_alone_restores_the_latest_state(client: Client, tmp_path: Path) -> None:
+@pytest.mark.parametrize("text", ["{new}", "{public}", "{old}{new}", "{old}{public}"])
+async def test_a_new_key_alone_restores_the_latest_state(client: Client, tmp_path: Path, text: str) -> None:
     store = open_store(str(tmp_path / "archive"))
-    old, new = Archive(store, Key.generate()), Archive(store, Key.generate())
-    first = await Archiver(client, old, Settings()).run_once()
-    async with archiving(client, new) as archiver:
+    old, new = Key.generate(), Key.generate()
+    changed = Archive(store, Key.parse(text.format(old=old.text, new=new.text, public=new.recipients[0])))
+    first = await Archiver(client, Archive(store, old), Settings()).run_once()
+    async with archiving(client, changed) as archiver:
         await until(lambda: archiver.status.snapshot not in (None, first))
         revision = (await client.put("key")).header.revision
         await caught_up(archiver)
-    assert restore_file(new, Point(), tmp_path / "file").revision == revision
+    assert restore_file(Archive(store, new), Point(), tmp_path / "file").revision == revision
+    assert not changed.lacks_key(archiver.status.snapshot)
 
 
 @pytest.mark.nightly
