@@ -11,7 +11,7 @@ from kvtest.operator import drills
 from kvtest.operator.admin import Administrator
 from kvtest.operator.archiver import POD, WORKLOAD
 from kvtest.operator.follower import FOLLOW
-from kvtest.operator.mistakes import identities, the_cluster, turns
+from kvtest.operator.mistakes import identities, scale_stateful_set, the_cluster, turns
 from kvtest.operator.site import THREE_ZONES, Site
 from kvtest.operator.status_command import plugin_facts
 from kvtest.operator.world import NAMESPACE, InvariantError, on_lost_node
@@ -202,3 +202,21 @@ async def test_after_a_lost_namespace_all_is_good_only_with_the_newest_data(dril
     world = await site()
     await drill(world)
     assert row(world) == f"{reason} Zone <30s"
+
+
+async def test_members_behind_a_closed_service_do_not_serve() -> None:
+    world = await site(replicas=1, auth={"managed": True})
+    world.change_spec({"hibernated": True})
+    await turns(world, 8)
+    world.has_operator = False
+    world.change_spec({"hibernated": False})
+    scale_stateful_set(world, 1)
+    await drills.until(world, "the member runs", world.truth.serves)
+    await turns(world, 2)
+    for forbidden in ((), ("services",)):
+        shown = screen(world, forbidden=forbidden)
+        assert "doesn't serve: OperatorMissing" in shown
+        assert "ServiceClosed" in shown
+    world.has_operator = True
+    await world.settle()
+    assert plugin_facts(world)["serves"]

@@ -13,8 +13,10 @@ from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
 from kvoperator.model.risk import UNKNOWN
+from kvoperator.model.serving import CLOSED, LABEL_SERVING
 from kvoperator.model.status import to_timestamp
 from kvoperator.model.transport import Transport
+from kvoperator.model.users import UsersCondition, UsersReason
 from kvoperator.plugin.advice import Problem, problems_of
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
 from kvoperator.plugin.freshness import operator_runs, why_outdated
@@ -29,6 +31,10 @@ __all__ = ["collect"]
 T = TypeVar("T")
 
 _ANSWER_S: Final = 5.0
+_CLOSED: Final = Problem(
+    "ServiceClosed",
+    "the members run, but the client Service opens only once the operator has checked the users",
+)
 
 
 def collect(session: ClusterSession) -> Json:
@@ -62,6 +68,9 @@ def collect(session: ClusterSession) -> Json:
     is_trusted = outdated is None and bool(has_operator or not answers)
     serves = _serves(cluster, known_pods, answers, trusts_status=is_trusted)
     doubts = [*filter(None, [outdated]), *_contradictions(cluster, known_pods, answers, serves=serves)]
+    if serves and _is_closed(cluster):
+        serves = False
+        doubts.append(_CLOSED)
     problems = [*doubts, *problems_of(cluster, users, snapshots)]
     is_overruled = outdated or (doubts and cluster.holds("Ready"))
     succeeded = [one for one in snapshots if at(one, "status", "phase") == "Succeeded"]
@@ -107,6 +116,21 @@ def _serves(
     if pods is not None and sum(map(is_pod_ready, pods.values())) <= (cluster.status("voters") or 0) // 2:
         return False
     return cluster.holds("Available") if trusts_status else None
+
+
+def _is_closed(cluster: Cluster) -> bool:
+    """The plugin reaches the pods directly, but applications need the Service."""
+    awaits_users = cluster.condition(UsersCondition.MATCH).get("reason") in (
+        UsersReason.PENDING,
+        UsersReason.CLOSED,
+    )
+    if cluster.holds("Available") and not awaits_users:
+        return False
+    try:
+        service = cluster.kubectl.find("services", cluster.name)
+    except KubectlError:
+        service = None
+    return at(service, "spec", "selector", LABEL_SERVING) == CLOSED if service else awaits_users
 
 
 def _contradictions(

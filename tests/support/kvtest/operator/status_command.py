@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from kvclient.errors import ConnectionFailedError
 from kvnode.pb.rpc_pb2 import StatusResponse
-from kvoperator.clients.kube import CLUSTERS, PODS
+from kvoperator.clients.kube import CLUSTERS, PODS, SERVICES
 from kvoperator.model.status import to_timestamp
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.facts import collect
@@ -23,7 +23,7 @@ __all__ = ["plugin_facts"]
 
 
 def plugin_facts(world: "Site", *, forbidden: tuple[str, ...] = (), skew_s: float = 0) -> Json:
-    """``forbidden`` may have "leases" and "portforward". The user's clock is ``skew_s`` ahead."""
+    """``forbidden`` may have "leases", "services" and "portforward". The user's clock is ``skew_s`` ahead."""
     pauses_s = []
     clock = SimpleNamespace(time=lambda: world.now_s + sum(pauses_s) + skew_s, sleep=pauses_s.append)
 
@@ -36,9 +36,13 @@ def plugin_facts(world: "Site", *, forbidden: tuple[str, ...] = (), skew_s: floa
         renewed_s = world.now_s + sum(pauses_s) if world.has_operator else world.now_s - 20
         return {"spec": {"holderIdentity": "operator", "renewTime": to_timestamp(renewed_s)}}
 
+    def services() -> list[Json]:
+        authorize("services")
+        return [*filter(None, [world.kube.find(SERVICES, NAMESPACE, NAME)])]
+
     pods = {pod["metadata"]["name"]: pod for pod in world.kube.all(PODS, NAMESPACE)}
     session = SimpleNamespace(
-        cluster=Cluster(_Kubectl(lease=lease), world.kube.find(CLUSTERS, NAMESPACE, NAME)),
+        cluster=Cluster(_Kubectl(lease=lease, services=services), world.kube.find(CLUSTERS, NAMESPACE, NAME)),
         pods=pods,
         client=lambda: authorize("portforward") or _Client(world, pods),
     )
@@ -50,8 +54,11 @@ def plugin_facts(world: "Site", *, forbidden: tuple[str, ...] = (), skew_s: floa
 @dataclass
 class _Kubectl(Kubectl):
     lease: Any = None
+    services: Any = None
 
     def _objects(self, *arguments: str, stdin: object = None) -> list[Json]:
+        if "services" in arguments:
+            return self.services()
         return [self.lease()] if any(one.startswith("leases") for one in arguments) else []
 
 
