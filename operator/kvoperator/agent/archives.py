@@ -105,6 +105,11 @@ class Listing:
             )
         ]
 
+    def predecessors(self, cluster_id: int | None) -> set[int]:
+        """The clusters whose place this one took, whatever they have written since."""
+        folders = {f"{cluster_id or 0:x}", *(one.folder for one in self.of_cluster(cluster_id))}
+        return {former for folder, former, _ in self._marks if folder in folders}
+
     def mark_replaced(self, cluster_id: int, successor: str, revision: int = 0) -> None:
         """Pass on the cluster's own marks too, so that its archive can be deleted before older ones."""
         histories = self.of_cluster(cluster_id)

@@ -103,6 +103,14 @@ def _choose(listing: Listing, cluster_id: int, point: Point, name: str | None) -
     named = [one for one in usable if name is None or one.is_named([name])]
     having = [one for one in named if one.catalog.has(point)]
     own = [one for one in named if one.catalog.cluster_id == cluster_id]
+    related = {cluster_id, *listing.predecessors(cluster_id)}
+    if name is None and having:
+        others, having = having, [one for one in having if one.catalog.cluster_id in related]
+        if not having:
+            raise AgentError(
+                f"only clusters that this one doesn't continue have {point}. To take the data of one, name "
+                f"it as the archive: {choices(others)}"
+            )
     # If none has the point, the restore's own error names the nearest ones.
     fitting = [one for one in having if one in own] or having or (own or named)[:1]
     if len(fitting) == 1:

@@ -56,10 +56,13 @@ def newest_history(listing: Listing, ignored: Collection[str]) -> History | None
             )
         return None
     newest = found[0]
+    predecessors = listing.predecessors(newest.catalog.cluster_id)
     if not newest.catalog.snapshots:
         problem = "has writes, but no snapshot"
     elif any(one.catalog.last_revision > newest.catalog.last_revision for one in found):
         problem = "has a lower revision than an older one, so its cluster may have lost data"
+    elif any(one.catalog.cluster_id in predecessors for one in found[1:]):
+        problem = "took the place of a cluster that went on, so each may have writes that the other lacks"
     else:
         return newest
     raise AgentError(

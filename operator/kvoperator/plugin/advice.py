@@ -54,7 +54,7 @@ _ADVICE: Final = {
         "For details: kubectl logs {name}-archiver-0 -n {namespace}",
     ),
     "FollowInterrupted": "If the source is gone for good: kubectl kv promote {name} --force -n {namespace}",
-    "RestoreFailed": "Correct spec.bootstrap, or the Secret that it names.",
+    "RestoreFailed": "Check spec.bootstrap or spec.backup, and the Secrets that they name.",
     "OtherHistory": "To take over with this copy: kubectl kv promote {name} --force -n {namespace}",
     "SwitchInterrupted": "For details: kubectl logs {name}-follower-0 -n {namespace}",
     "FollowerFailed": "For details: kubectl logs {name}-follower-0 -n {namespace}",

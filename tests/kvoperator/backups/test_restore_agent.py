@@ -281,3 +281,30 @@ async def test_a_restore_in_place_saves_every_write_and_can_be_undone(site: Site
         assert await value(client) == large + b"!"
     assert undone["revision"] > result["revision"]
     assert not list(site.folder.glob("*.data.*"))
+
+
+async def test_a_restore_in_place_takes_a_strangers_data_only_by_name(site: Site) -> None:
+    await site.live("a", "b", "c")
+    stranger = site.cluster_id
+    async with site.serving() as client, site.archiving(client):
+        await client.put("key", "own")
+    own = site.cluster_id
+    assert stranger in site.step(Phase.PREPARING, revision=4)["error"]
+    site.step(Phase.SWAPPING, site.step(Phase.PREPARING, revision=2))
+    async with site.serving() as client, site.archiving(client):
+        assert await value(client) == b"own"
+    # Both have this revision, but only one is a predecessor.
+    assert site.step(Phase.PREPARING, revision=2)["archive"].endswith(own)
+
+
+async def test_a_twin_that_was_taken_for_lost_is_not_dropped_at_the_next_disaster(site: Site) -> None:
+    await site.live("before")
+    twin, twin_id = site.members[0], site.cluster_id
+    site.newest()
+    successor = site.member
+    await site.live()
+    for site.member in (twin, successor):
+        report = await site.live("of one only")
+        assert len(report.other_archives) == 1
+    assert twin_id in site.newest()["error"]
+    assert site.newest(backup={"ignoredArchives": [twin_id]})["archive"].endswith(site.cluster_id)

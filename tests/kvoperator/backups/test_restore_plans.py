@@ -7,6 +7,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.model.names import ANNOTATION_IDENTITY
 from kvoperator.model.restore import ANNOTATION_RESTORE
+from kvtest.operator import drills
 from kvtest.operator.accounts import add_user
 from kvtest.operator.archiver import BACKUP
 from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, the_cluster, turns
@@ -202,3 +203,56 @@ async def test_an_archive_that_is_left_behind_shows_in_kubectl_get() -> None:
     await turns(world, 10, seconds=3)
     assert "--ignore=c0ffee" in world.archiver.pod(world)["spec"]["containers"][0]["args"]
     assert (world.condition("Ready")["reason"], pod_uids(world)) == ("AllGood", before)
+
+
+async def test_the_others_serve_again_if_the_node_is_lost_under_the_agent() -> None:
+    world = await running()
+    run_kubelet, agent = world.run_kubelet, {"name": "restore", "state": {"running": {}}}
+    world.ask_for_restore()
+    await until(world, "Preparing")
+    world.run_kubelet = lambda pod: world.kube.update(
+        PODS, pod, lambda one: one["status"].update(initContainerStatuses=[agent])
+    )
+    await turns(world, 8, seconds=200)
+    assert shown(world)["phase"] == "Preparing"  # a large restore may take long
+    world.run_kubelet = run_kubelet
+    lose_node(world, "demo-0")
+    await turns(world, 20, seconds=5)
+    assert (shown(world)["phase"], world.has_quorum()) == ("Failed", True)
+
+
+async def test_the_status_tells_how_to_give_up_a_swap_on_a_lost_node() -> None:
+    """https://github.com/percona/percona-server-mongodb-operator/issues/1990"""
+    world = await running()
+    former_id, run_kubelet = world.status()["clusterID"], world.run_kubelet
+    world.ask_for_restore()
+    await until(world, "Swapping")
+    lose_node(world, "demo-0")
+    await turns(world, 5, seconds=20)
+    assert world.condition("Degraded")["status"] == "True"
+    assert "kubectl delete pvc/data-demo-0 pod/demo-0 --force" in world.condition("Ready")["message"]
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
+    world.kube.remove(PODS, world.kube.find(PODS, NAMESPACE, "demo-0"))
+    world.run_kubelet = run_kubelet
+    await world.settle()
+    assert (shown(world)["phase"], world.status()["clusterID"]) == ("Failed", former_id)
+
+
+async def test_new_writes_outlive_the_deleted_claim_of_the_restored_member() -> None:
+    world = await running()
+    world.ask_for_restore()
+    await until(world, "Swapping")
+    await drills.until(world, "the restored member serves", lambda: world.swaps and world.has_quorum())
+    world.commit(10)
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
+    await world.settle()
+    assert (shown(world)["phase"], len(world.intact_ids() & world.healthy_ids())) == ("Restored", 3)
+
+
+async def test_a_restore_starts_the_members_that_it_waits_for() -> None:
+    world = await running()
+    world.ask_for_restore()
+    await until(world, "Gathering")
+    world.kube.remove(STATEFUL_SETS, world.kube.find(STATEFUL_SETS, NAMESPACE, NAME))
+    await until(world, "Restored")
+    assert world.swaps == 1

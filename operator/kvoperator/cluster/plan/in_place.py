@@ -19,6 +19,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvoperator.cluster.plan import pods
+from kvoperator.cluster.plan.bootstrap import last_known_members
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.membership import scale_to
 from kvoperator.cluster.plan.quorum import quorum_of
@@ -98,6 +99,9 @@ def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
         return next((one.result for one in runs.values() if one.result.get("code") == Failure.HAS_DATA), None)
     if any(claim.is_terminating for claim in observed.claims):
         return {"error": "a volume claim was deleted"}
+    if (pod := observed.pod(0)) is not None and pod.is_node_lost:
+        # Its agent would seem to run for ever, while the other members could serve.
+        return {"error": f"the node of {pod.name} doesn't report"}
     if (first := runs.get(0)) and (first.result or first.is_running):
         return first.result if "error" in first.result else None
     if context.now_s - progress.since_s > context.spec.progress_deadline_s:
@@ -124,6 +128,10 @@ def _run_pods(context: Context, count: int, step: Phase | None = None) -> Decisi
 def _gather(context: Context, progress: Progress) -> Decision:
     first, voters = context.observed.statuses.get(0), context.view.voter_ids
     if not voters or first is None or not first.is_linearizable:
+        workload = context.observed.workload
+        needed = quorum_of(len(last_known_members(context)) or context.spec.replicas)
+        if workload is not None and workload.replicas < needed:  # somebody has scaled or deleted it
+            return act(scale_to(context, needed, _WHY), f"{_WHY}: scaling the pods to {needed}")
         return wait(f"waiting for {context.pod_name(0)} to have all writes")
     return _run_pods(context, quorum_of(len(voters))) or _record(context, progress, Phase.STOPPING)
 
@@ -151,12 +159,13 @@ def _prepare(context: Context, progress: Progress) -> Decision:
 def _swap(context: Context, progress: Progress) -> Decision:
     observed, view, name = context.observed, context.view, context.pod_name(0)
     first, *others = observed.claims
-    if first.is_terminating:
+    answers = view.membership is not None and hex_id(view.membership.cluster_id) == progress.new_id
+    # A member that answers takes writes. If its claim was deleted, only new members can save those.
+    if first.is_terminating and not answers:
         return wait(f"volume claim {first.name} was deleted, so the other volumes are kept")
     if decision := _run_pods(context, 1, Phase.SWAPPING):
         return decision
-    member = view.by_ordinal.get(0)
-    if member is None or view.membership is None or hex_id(view.membership.cluster_id) != progress.new_id:
+    if not answers or (member := view.by_ordinal.get(0)) is None:
         state = observed.obstacle(0) or observed.member_problem or "starting"
         return wait(f"waiting for {name} to serve the restored data: {state}")
     # Volumes beyond spec.replicas may have been kept on purpose. The usual rules decide about them.

@@ -10,7 +10,7 @@ from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.causes import Cause
 from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, ConditionType, Reason, condition, merge_conditions
 from kvoperator.model.messages import shortened
-from kvoperator.model.restore import ANNOTATION_RESTORE, Phase
+from kvoperator.model.restore import ANNOTATION_RESTORE, Phase, Progress
 from kvoperator.model.status import ClusterStatus, to_timestamp
 
 __all__ = ["with_restore"]
@@ -33,15 +33,37 @@ def with_restore(context: Context, decision: Decision, status: ClusterStatus) ->
     if progress is None or decision.reason is not Reason.RESTORING:
         return status
     has_failed = any(pod.has_failed for pod in observed.pods if pod.restore.step)
+    message = decision.message
+    if progress.phase is Phase.SWAPPING and _is_stranded(context, progress):
+        has_failed, message = True, f"{message}. {_way_out(context)}"
     reason = Cause.RESTORE_FAILED if has_failed else Reason.RESTORING
     wanted = {ConditionType.READY: False, ConditionType.DEGRADED: has_failed}
     if context.view.membership is None:
         wanted[ConditionType.AVAILABLE] = False  # and not QuorumLost, whose advice is a recovery
     conditions = [one for one in status.conditions if one.type not in wanted]
     for kind, holds in wanted.items():
-        conditions.append(condition(kind, holds, reason, decision.message, generation=observed.generation))
+        conditions.append(condition(kind, holds, reason, message, generation=observed.generation))
     merged = merge_conditions(observed.status.conditions, conditions, now_text=to_timestamp(context.now_s))
     return replace(status, conditions=merged)
+
+
+def _is_stranded(context: Context, progress: Progress) -> bool:
+    pod, claim = context.observed.pod(0), context.observed.claims[0]
+    is_broken = pod is not None and (pod.is_node_lost or pod.has_failed)
+    is_late = context.now_s - progress.since_s > context.spec.progress_deadline_s
+    return context.view.membership is None and (is_broken or is_late or claim.is_terminating)
+
+
+def _way_out(context: Context) -> str:
+    """Only a person may give up now: the restored member may have taken writes, or may still run."""
+    observed, name = context.observed, context.pod_name(0)
+    former = [one for one in observed.claims[1:] if one.member_id is not None and not one.is_terminating]
+    if len(former) < max(context.spec.replicas - 1, 2):
+        return f"If {name} can't come back, restore a new cluster from the archive"
+    return (
+        f"If {name} can't come back, and runs nowhere, go back to the data from before the restore: "
+        f"kubectl delete pvc/{observed.claims[0].name} pod/{name} --force -n {observed.namespace}"
+    )
 
 
 def _section(context: Context) -> Mapping[str, Any]:

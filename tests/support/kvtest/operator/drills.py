@@ -20,6 +20,7 @@ __all__ = [
     "lose_quorum",
     "restore_by_itself",
     "restore_from_old_manifest",
+    "restore_in_place",
     "until",
 ]
 
@@ -101,6 +102,27 @@ async def restore_by_itself(world: Site) -> None:
         raise InvariantError(f"the data is not back: {world.describe()}")
 
 
+async def restore_in_place(world: Site) -> None:
+    """Clients write, and pods are deleted. The restore may fail, but the status must tell which it was."""
+    await back_up(world)
+    await world.settle()
+    world.ask_for_restore()
+
+    def outcome() -> str | None:
+        phase = world.status().get("restore", {}).get("phase")
+        return phase if phase in ("Restored", "Failed") else None
+
+    def disturb() -> str | None:
+        world.commit()
+        if (pods := list(world.kube.all(PODS, NAMESPACE))) and world.random.random() < 0.1:
+            world.kube.mark_deleted(PODS, world.random.choice(pods))
+        return outcome()
+
+    await until(world, "the restore ends", disturb, within_s=900)
+    if world.swaps != (outcome() == "Restored"):
+        raise InvariantError(f"{outcome()} after {world.swaps} swaps: {world.describe()}")
+
+
 DRILLS: Final = (
     lose_helpers_node,
     lose_operator,
@@ -108,4 +130,5 @@ DRILLS: Final = (
     lose_namespace,
     restore_from_old_manifest,
     restore_by_itself,
+    restore_in_place,
 )

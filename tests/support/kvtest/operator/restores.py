@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 from kvoperator.clients.kube import PODS, Manifest
-from kvoperator.model.restore import ANNOTATION_RESTORE, RESTORE_CONTAINER, Phase
+from kvoperator.model.restore import ANNOTATION_RESTORE, RESTORE_CONTAINER, SWAP_CONTAINER, Phase
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.mistakes import annotate
 from kvtest.operator.world import Cluster, Disk, Member, World
@@ -18,8 +18,10 @@ class RestoringWorld(World):
     def __init__(self, *args: Any, **options: Any) -> None:
         self.agent_error = ""
         self.swaps = 0
-        self._saved: dict[int, int | None] = {}
-        """For each prepared cluster ID, how much of the former log was saved; None without a volume."""
+        self._saved: dict[tuple[str, int], int | None] = {}
+        """By volume and prepared cluster ID, how much of the former log was saved; None without data."""
+        self._restored: set[int] = set()
+        """The members that have got restored data."""
         super().__init__(*args, **options)
 
     def ask_for_restore(self, **fields: object) -> None:
@@ -36,12 +38,17 @@ class RestoringWorld(World):
             flags, volume = dict(arg.partition("=")[::2] for arg in first["args"]), claim["metadata"]["uid"]
             if first["command"][-1] == "swap":
                 self._swap(pod, volume, int(flags["--cluster-id"], 16))
+                disk, has_started = self.disks[volume], pod["status"]["phase"] != "Pending"
+                if disk and disk.member_id not in self._restored and not has_started:
+                    self._show_result(pod, SWAP_CONTAINER, {"error": "the restored data is not here"})
+                    return
             elif "--in-place" in flags or (self.agent_error and self.cluster is None):
-                self._prepare(pod, self.disks[volume], flags)
+                self._prepare(pod, volume, flags)
                 return
         super().run_kubelet(pod)
 
-    def _prepare(self, pod: Manifest, disk: Disk | None, flags: dict[str, str]) -> None:
+    def _prepare(self, pod: Manifest, volume: str, flags: dict[str, str]) -> None:
+        disk = self.disks[volume]
         if any(
             not one["state"]["terminated"]["exitCode"]
             for one in pod["status"].get("initContainerStatuses", ())
@@ -52,21 +59,26 @@ class RestoringWorld(World):
         elif self.agent_error:
             result = {"error": self.agent_error}
         else:
-            self._saved[new_id := next(self._ids)] = disk.match if disk else None
+            new_id = next(self._ids)
+            self._saved[volume, new_id] = disk.match if disk else None
             result = {"clusterID": f"{new_id:x}"}
+        self._show_result(pod, RESTORE_CONTAINER, result)
+
+    def _show_result(self, pod: Manifest, container: str, result: dict[str, str]) -> None:
         ended = {"terminated": {"exitCode": int("error" in result), "message": json.dumps(result)}}
-        status = {"phase": "Pending", "initContainerStatuses": [{"name": RESTORE_CONTAINER, "state": ended}]}
+        status = {"phase": "Pending", "initContainerStatuses": [{"name": container, "state": ended}]}
         self.kube.update(PODS, pod, lambda one: one.update(status=status))
 
     def _swap(self, pod: Manifest, volume: str, new_id: int) -> None:
-        if new_id not in self._saved:
+        if (volume, new_id) not in self._saved:
             return
         assert self.cluster is not None
-        saved, name = self._saved.pop(new_id), pod["metadata"]["name"]
+        saved, name = self._saved.pop((volume, new_id)), pod["metadata"]["name"]
         self._require(not self.processes, "a former member runs beside the restored one")
         is_safe = saved == self.cluster.committed or not any(self.disks.values())
         self._require(is_safe, "writes are replaced that were not saved")
         member = Member(id=next(self._ids), peer_url=self._peer_url(name), is_learner=False, name=name)
         self.cluster = Cluster(id=new_id, members={member.id: member}, given_up=set(self.cluster.members))
         self.disks[volume] = Disk(member_id=member.id, match=1)
+        self._restored.add(member.id)
         self.swaps += 1

@@ -10,6 +10,7 @@ from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import Accounts
 from kvtest.operator.archiver import POD, SimulatedArchiver
 from kvtest.operator.follower import SimulatedFollower
+from kvtest.operator.restores import RestoringWorld
 from kvtest.operator.truth import Truth
 from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 
@@ -60,7 +61,7 @@ class _Archiver(SimulatedArchiver):
         )
 
 
-class Site(World):
+class Site(RestoringWorld):
     """After each step, it checks that the status and the plugin tell the truth."""
 
     def __init__(self, seed: int, *, zones: Mapping[str, str] = THREE_ZONES, **options: Any) -> None:
@@ -197,6 +198,12 @@ class Site(World):
             source = self.continued[f"{self.cluster.id:x}"] = max(found, key=ends.get)
             self.cluster.committed = self.disks[claim["metadata"]["uid"]].match = ends[source].revision
         return code
+
+    def _swap(self, pod: Manifest, volume: str, new_id: int) -> None:
+        former = self.cluster
+        super()._swap(pod, volume, new_id)
+        if self.cluster is not former:
+            self.continued[f"{new_id:x}"] = f"{former.id:x}"
 
     def abandoned_archives(self) -> set[str]:
         """The archives with data that the present cluster lacks."""

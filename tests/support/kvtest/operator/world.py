@@ -621,7 +621,8 @@ class World:
             assert ordinal is not None
             has_ended = pod["status"]["phase"] in ("Failed", "Succeeded")
             if ordinal >= replicas or (has_ended and self.random.random() < 0.3):
-                self.kube.mark_deleted(PODS, pod)
+                # An adoption has replaced the stored object.
+                self.kube.mark_deleted(PODS, self.kube.find(PODS, NAMESPACE, pod["metadata"]["name"]))
         if workload is None:
             return
         template = workload["spec"]["template"]
