@@ -9,6 +9,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from urllib.parse import quote
 
 import pytest
@@ -25,6 +26,9 @@ SECRETS = "/api/v1/namespaces/own-store/secrets"
 COUNT, PAGE = effort(5000), effort(500)
 PODS = 20 if IS_THOROUGH else 10
 READS = 5
+#: Far more than any kind of object has here, even the events of all earlier tests.
+QUOTA_BYTES = 32_000_000
+FLOOD_BYTES = 900_000
 ROLLOUT_TIMEOUT_S = 180
 COMPACTION_TIMEOUT_S = 120
 
@@ -120,6 +124,22 @@ def test_thousands_of_objects_can_be_listed_and_streamed(store: Store, witness: 
     witness.assert_calls()
 
 
+def test_a_quota_stops_a_flood_of_config_maps_and_nothing_else(
+    store: Store, witness: Witness, tools_image: str, timeline: Timeline
+):
+    prefix = "/registry/configmaps/"
+    with timeline.step("own store: ConfigMaps created until a quota refuses them"):
+        with store.quota("/registry/*/", f"--max-bytes={QUOTA_BYTES}"), flood() as refusal:
+            assert f'quota exceeded: prefix "{prefix}"' in refusal
+            assert f"its limit is {QUOTA_BYTES}" in refusal
+            top = store.top()
+            assert (top["growth"][0]["name"], top["quotas"][0]["prefix"]) == (prefix, prefix)
+
+            OWN.apply(deployment(tools_image, generation=1, name="beside", replicas=1))
+            wait_rolled_out("deployment/beside")
+        witness.assert_calls()
+
+
 def test_a_quiet_watch_gets_bookmarks(witness: Witness):
     """Without writes to a resource, its cache learns the revision of the store only from progress reports."""
     begun = int(raw(SECRETS)["metadata"]["resourceVersion"])
@@ -195,11 +215,36 @@ def create_page(first: int) -> None:
     OWN.kubectl("create", "-f", "-", stdin=json.dumps(bundle), timeout_s=240)
 
 
-def deployment(image: str, *, generation: int) -> JsonObject:
-    template = pod_template("many", image)
+@contextmanager
+def flood() -> Iterator[str]:
+    """Create large ConfigMaps, and yield kubectl's refusal. Then delete them; one has a finalizer."""
+
+    def create(numbers: range) -> None:
+        items = [config_map(f"flood-{number}") | {"data": {"x": "x" * FLOOD_BYTES}} for number in numbers]
+        for number, item in zip(numbers, items, strict=True):
+            item["metadata"] |= {
+                "labels": {"app": "flood"},
+                "finalizers": [] if number else ["example.org/hold"],
+            }
+        OWN.kubectl("create", "-f", "-", stdin="\n".join(map(json.dumps, items)), timeout_s=240)
+
+    try:
+        with pytest.raises(CommandFailedError) as refusal:
+            create(range(QUOTA_BYTES // FLOOD_BYTES + 1))
+        yield refusal.value.output
+        OWN.kubectl("delete", "configmap", "flood-0", "--wait=false")
+        assert "deletionTimestamp" in OWN.get("configmap", "flood-0")["metadata"]
+    finally:
+        OWN.patch("configmap", "flood-0", {"metadata": {"finalizers": None}})
+        OWN.kubectl("delete", "--raw", f"{CONFIG_MAPS}?labelSelector=app%3Dflood", timeout_s=240)
+    assert OWN.list("configmaps", "app=flood") == []
+
+
+def deployment(image: str, *, generation: int, name: str = "many", replicas: int = PODS) -> JsonObject:
+    template = pod_template(name, image)
     template["spec"]["containers"][0]["env"] = [{"name": "GENERATION", "value": str(generation)}]
-    spec = {"replicas": PODS, "selector": {"matchLabels": {"app": "many"}}, "template": template}
-    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "many"}, "spec": spec}
+    spec = {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template}
+    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec}
 
 
 def stateful_set(image: str) -> JsonObject:

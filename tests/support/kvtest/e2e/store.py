@@ -3,6 +3,8 @@
 import base64
 import json
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -74,6 +76,30 @@ class Store:
             counts.append(int(json.loads(done.stdout)["count"]))
         return counts
 
+    @contextmanager
+    def quota(self, prefix: str, *limits: str) -> Iterator[None]:
+        """Set a rule for the time of the block. All later tests need this store, so the rule must go."""
+
+        def is_removed() -> bool:
+            self._kvctl("quota", "delete", prefix)
+            return bool(self._kvctl("quota", "list") == {"rules": []})
+
+        try:
+            done = run_kvctl(self.urls, "quota", "set", prefix, *limits, "--command-timeout=20s")
+            assert done.code == 0, done.error_text
+            yield
+        finally:
+            eventually("the store has no quota", is_removed, 120)
+
+    def top(self) -> dict[str, Any]:
+        """Return a report of `kvctl top` in which no member is missing."""
+
+        def probe() -> Any:
+            report = self._kvctl("top", "--limit=100")
+            return report and report["is_complete"] and report
+
+        return dict(eventually("all members report their load", probe, 60))
+
     def compacted_revision(self) -> int:
         """Return the revision up to which the API server last asked to compact, or 0."""
         answer = json.loads(run_kvctl(self.urls, "get", "compact_rev_key", "-w", "json").stdout)
@@ -108,10 +134,9 @@ class Store:
         """Return the latest revision that every member has reached."""
         return min(answer["Status"]["header"]["revision"] for answer in self._kvctl("endpoint", "status"))
 
-    def _kvctl(self, *arguments: str) -> list[dict[str, Any]]:
+    def _kvctl(self, *arguments: str) -> Any:
         done = run_kvctl(self.urls, *arguments, "--command-timeout=20s", "-w", "json")
-        answers: list[dict[str, Any]] = json.loads(done.stdout or b"[]")
-        return answers
+        return json.loads(done.stdout or b"[]")
 
     def _run(self, *arguments: str) -> str:
         done = subprocess.run(
