@@ -3,17 +3,23 @@
 `make pictures` runs this. The ports that the documents use must be free.
 """
 
+import asyncio
 import contextlib
 import io
+import itertools
 import re
 import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvclient import Credentials
+from kvclient.aio import Client
 from kvtest.documents import ROOT
 from kvtest.processes import wait_until
 from kvtest.terminal import in_terminal
+from kvtools.load.report import GROWTH_S
+from kvtools.local import LocalCluster
 from rich.console import Console
 from rich.text import Text
 
@@ -21,6 +27,12 @@ __all__: list[str] = []
 
 _FOLDER = ROOT / "docs/pictures"
 _COLUMNS = 80
+#: For each user: its prefix, its puts per second, the bytes of a value, and the number of its keys.
+_WORKLOADS = {
+    "importer": ("/apps/imports/", 150, 8000, 10**6),
+    "shop": ("/apps/shop/", 12, 600, 120),
+    "scheduler": ("/apps/jobs/", 4, 200, 15),
+}
 _PROGRAMS = Path(sys.executable).parent
 
 
@@ -55,8 +67,51 @@ def _output(command: Sequence[str], last_words: str) -> str:
         return running.text
 
 
+async def _work(endpoint: str, user: str) -> None:
+    folder, rate, size_bytes, keys = _WORKLOADS[user]
+    async with Client(endpoint, credentials=Credentials(user, user), timeout_s=60) as client:
+        for first in itertools.count(0, rate):
+            names = [f"{folder}{number % keys}" for number in range(first, first + rate)]
+            puts = [client.put(name, bytes(size_bytes)) for name in names]
+            gets = [client.get(name) for name in 2 * names if user != "importer"]
+            # The quota refuses some of them.
+            await asyncio.gather(*puts, *gets, asyncio.sleep(1), return_exceptions=True)
+
+
+async def _top_under_load(endpoints: Sequence[str]) -> str:
+    async with Client(endpoints, timeout_s=60) as client:
+        await client.quotas.set("/apps/*/", max_keys=2000, max_bytes=50_000_000)
+        for user in ("root", *_WORKLOADS):
+            await client.auth.add_user(user, user)
+            await client.auth.grant_role(user, "root")
+        await client.auth.enable()
+    users = asyncio.gather(*map(_work, endpoints, _WORKLOADS))
+    await asyncio.sleep(GROWTH_S)
+    command = [
+        str(_PROGRAMS / "kvctl"),
+        "--endpoints",
+        endpoints[0],
+        "--user=root:root",
+        "--dial-timeout=60s",
+        "top",
+        "--once",
+    ]
+    with in_terminal(command, columns=_COLUMNS) as running:
+        assert await asyncio.to_thread(running.wait) == 0, running.text
+    users.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await users
+    return running.text
+
+
+def draw_top() -> None:
+    with LocalCluster(3, flags={"bcrypt-cost": "4"}) as cluster:
+        _draw("top", "kvctl top --once", asyncio.run(_top_under_load(cluster.endpoints)))
+
+
 def main() -> None:
     _FOLDER.mkdir(exist_ok=True)
+    draw_top()
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as members:
         command = [str(_PROGRAMS / "kvnode"), "--data-dir", f"{directory}/kvnode"]
         printed = _output(command, "Press Ctrl-C")
