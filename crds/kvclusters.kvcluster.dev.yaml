@@ -651,6 +651,47 @@ spec:
                       minimum: 1024
                       maximum: 134217728
                       description: Deprecated. Use maxRequestSize.
+                quotas:
+                  type: array
+                  maxItems: 256
+                  description: >-
+                    Limits for prefixes. Changing them restarts no member. Rules that were set by hand stay.
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [prefix]
+                  items:
+                    type: object
+                    required: [prefix]
+                    description: One rule. What you leave out is not limited.
+                    properties:
+                      prefix:
+                        type: string
+                        maxLength: 256
+                        description: All keys that begin with this text. If it ends with `*/`, each child has the limits.
+                        x-kubernetes-validations:
+                          - rule: self.matches('^[^*]*([*]/)*$')
+                            message: prefix may have wildcards only at its end, as in /apps/*/
+                      maxKeys: {type: integer, format: int64, minimum: 1, description: The number of keys.}
+                      maxBytes:
+                        description: The size of the keys and their current values, such as 500Mi.
+                        maxLength: 32
+                        anyOf: [{type: integer}, {type: string}]
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                          - rule: >-
+                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
+                              && quantity(string(self)).isLessThan(quantity('1Ei'))
+                            message: maxBytes must be a quantity of at least one byte, such as 10Mi
+                      maxBytesPerSecond:
+                        description: Writes above this rate are delayed.
+                        maxLength: 32
+                        anyOf: [{type: integer}, {type: string}]
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                          - rule: >-
+                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
+                              && quantity(string(self)).isLessThan(quantity('1Ei'))
+                            message: maxBytesPerSecond must be a quantity of at least one byte, such as 10Mi
+                      reportOnly: {type: boolean, description: Refuse and delay nothing.}
                 tls:
                   type: object
                   description: >-
@@ -2022,6 +2063,22 @@ spec:
                       type: string
                       format: date-time
                       description: When these fields were updated.
+                quotas:
+                  type: object
+                  description: Present while the operator manages quotas. See also the condition QuotasReady.
+                  properties:
+                    users:
+                      type: array
+                      description: What became of the KVUsers' quotas.
+                      items:
+                        type: object
+                        description: One KVUser with quotas.
+                        properties:
+                          name: {type: string, description: Its name.}
+                          uid: {type: string, description: Its uid.}
+                          generation: {type: integer, format: int64, description: The generation that this describes.}
+                          reason: {type: string, description: The outcome in one word.}
+                          message: {type: string, description: The outcome in a sentence.}
                 restore:
                   type: object
                   description: The last restore, or the one under way.

@@ -107,6 +107,48 @@ spec:
                         description: All keys that begin with this text. An empty text stands for all keys.
                       key: {type: string, minLength: 1, maxLength: 1024, description: One key.}
                       access: {type: string, enum: [Read, Write, ReadWrite], description: What the user may do.}
+                quotas:
+                  type: array
+                  maxItems: 16
+                  description: >-
+                    Limits for prefixes that the user may write. They hold for everybody who writes there, and never
+                    raise the limits of another rule.
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [prefix]
+                  items:
+                    type: object
+                    required: [prefix]
+                    description: One rule. What you leave out is not limited.
+                    properties:
+                      prefix:
+                        type: string
+                        maxLength: 256
+                        description: All keys that begin with this text. If it ends with `*/`, each child has the limits.
+                        x-kubernetes-validations:
+                          - rule: self.matches('^[^*]*([*]/)*$')
+                            message: prefix may have wildcards only at its end, as in /apps/*/
+                      maxKeys: {type: integer, format: int64, minimum: 1, description: The number of keys.}
+                      maxBytes:
+                        description: The size of the keys and their current values, such as 500Mi.
+                        maxLength: 32
+                        anyOf: [{type: integer}, {type: string}]
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                          - rule: >-
+                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
+                              && quantity(string(self)).isLessThan(quantity('1Ei'))
+                            message: maxBytes must be a quantity of at least one byte, such as 10Mi
+                      maxBytesPerSecond:
+                        description: Writes above this rate are delayed.
+                        maxLength: 32
+                        anyOf: [{type: integer}, {type: string}]
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                          - rule: >-
+                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
+                              && quantity(string(self)).isLessThan(quantity('1Ei'))
+                            message: maxBytesPerSecond must be a quantity of at least one byte, such as 10Mi
+                      reportOnly: {type: boolean, description: Refuse and delay nothing.}
                 login:
                   type: string
                   enum: [Password, Certificate]

@@ -22,6 +22,11 @@ auth:
 users: {}
 #  shop:
 #    permissions: [{prefix: /shop/, access: ReadWrite}]
+#    quotas: [{prefix: /shop/, maxBytes: 100Mi}]
+
+# Limits for prefixes: the section spec.quotas of the KVCluster.
+quotas: []
+#  - {prefix: /registry/*/, maxKeys: 100000, maxBytes: 500Mi}
 
 # The section spec.backup of the KVCluster. By default, there are no backups.
 backup: {}

@@ -1,6 +1,7 @@
 """`kvoperator run` for `clusters.py`, with simulated members that are always healthy."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Final
 
@@ -9,6 +10,7 @@ from kvoperator.__main__ import main as run
 from kvoperator.clients.member import MemberReport
 from kvoperator.model import names
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
+from kvoperator.model.quotas import StoredQuotas
 
 __all__: list[str] = []
 
@@ -47,6 +49,12 @@ class Members:
                 )
         membership = Membership(cluster_id=ClusterId(1), members=tuple(members))
         return MemberReport(membership=membership, statuses=statuses)
+
+    def accounts(self, *_: object) -> "nullcontext[Members]":
+        return nullcontext(self)
+
+    async def quotas(self) -> StoredQuotas:
+        return StoredQuotas()
 
     async def add_learner(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
         members = self._of(endpoints[0])

@@ -36,6 +36,7 @@ def snapshot(spec: dict[str, Any], name: str | None = None) -> dict[str, Any]:
 
 
 ACCEPTED_CLUSTERS = [
+    pytest.param({"quotas": [{"prefix": "", "maxBytes": 5}, {"prefix": "/*/*/"}]}, id="quota-rules"),
     pytest.param({"replicas": 3, "storage": {"size": "1Gi"}}, id="the-shortest-manifest"),
     pytest.param({}, id="all-defaults"),
     *(pytest.param({"replicas": n}, id=f"replicas-{n}") for n in (1, 3, 5, 7)),
@@ -64,6 +65,9 @@ ACCEPTED_CLUSTERS = [
 ]
 
 REFUSED_CLUSTERS = [
+    pytest.param({"quotas": [{"prefix": "/a/*"}]}, "wildcards only at its end", id="quota-wildcard"),
+    pytest.param({"quotas": [{"prefix": "", "maxBytes": "500m"}]}, "at least one byte", id="quota-unit"),
+    pytest.param({"quotas": [{"prefix": "a"}, {"prefix": "a"}]}, "Duplicate", id="quota-twice"),
     *(pytest.param({"replicas": n}, "replicas must be 1, 3, 5 or 7", id=f"replicas-{n}") for n in (0, 2, 9)),
     pytest.param({"storage": {"size": "big"}}, "must be a quantity above 0", id="size-no-quantity"),
     pytest.param({"storage": {"size": "0"}}, "must be a quantity above 0", id="size-zero"),

@@ -14,6 +14,7 @@ from kvoperator.clients.kube import KubeApi, Labels, ResourceType
 from kvoperator.clients.zones import Zones
 from kvoperator.model.auth import AuthStatus
 from kvoperator.model.consent import ConsentPolicy
+from kvoperator.model.quotas import QuotaCheck
 from kvoperator.model.status import Images
 
 __all__ = ["Guard", "Kind", "Reconciler", "Tools"]
@@ -52,6 +53,7 @@ class Tools:
     """How long a pass waits for the lanes' proposals; None for no limit."""
     known_roles: dict[tuple[str, str], tuple[AuthStatus, frozenset[str]]] = field(default_factory=dict)
     """Each cluster's roles when they were last listed. Listing needs a login, which costs a bcrypt hash."""
+    known_quotas: dict[tuple[str, str], QuotaCheck] = field(default_factory=dict)
 
 
 class Reconciler(Protocol):

@@ -1,20 +1,26 @@
-"""Reads and changes the users and roles of a cluster."""
+"""Reads and changes the users, roles and quotas of a cluster."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import asdict
 from typing import Final, Protocol, assert_never
 
 from kvclient import KvClientError
 from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError
-from kvclient.keys import KeyRange
+from kvclient.keys import KeyRange, as_text
+from kvclient.quotas import NoQuotasError
 from kvnode.pb import auth_pb2
 
 from kvoperator.errors import MemberError
 from kvoperator.model import auth
+from kvoperator.model.quotas import QuotaRule, StoredQuotas
 
 __all__ = ["AccountsApi", "accounts_of"]
 
+_FULLEST_PREFIXES: Final = 500
+_FULL_RATIO: Final = 0.95
+"""A limit of bytes refuses the value that would cross it, so it is seldom reached exactly."""
 _ACCESS: Final[dict[int, auth.Access]] = {
     auth_pb2.Permission.READ: "read",
     auth_pb2.Permission.WRITE: "write",
@@ -23,7 +29,7 @@ _ACCESS: Final[dict[int, auth.Access]] = {
 
 
 class AccountsApi(Protocol):
-    """Users and roles. Tests implement it with a fake cluster. Every method can raise a MemberError."""
+    """What only root may change. Tests implement it with a fake. Every method can raise a MemberError."""
 
     async def status(self) -> auth.AuthStatus: ...
 
@@ -43,6 +49,12 @@ class AccountsApi(Protocol):
 
     async def change(self, change: auth.AuthChange) -> None: ...
 
+    async def quotas(self) -> StoredQuotas: ...
+
+    async def set_quota(self, prefix: str, rule: QuotaRule | None) -> None:
+        """None deletes the prefix's rule."""
+        ...
+
 
 @asynccontextmanager
 async def accounts_of(client: Client) -> AsyncIterator[AccountsApi]:
@@ -57,6 +69,7 @@ async def accounts_of(client: Client) -> AsyncIterator[AccountsApi]:
 class _Accounts:
     def __init__(self, client: Client) -> None:
         self._auth = client.auth
+        self._quotas = client.quotas
 
     async def status(self) -> auth.AuthStatus:
         answer = await self._auth.status()
@@ -116,3 +129,28 @@ class _Accounts:
                 await calls.enable()
             case _:
                 assert_never(change)
+
+    async def quotas(self) -> StoredQuotas:
+        try:
+            listed = (await self._quotas.list()).rules
+        except NoQuotasError:
+            return StoredQuotas()  # setting a rule fails, and says why
+        usages = (await self._quotas.usage(limit=_FULLEST_PREFIXES)).usages if listed else ()
+        rules = (
+            QuotaRule(
+                as_text(one.prefix),
+                one.owner,
+                one.max_keys,
+                one.max_bytes,
+                one.max_bytes_per_second,
+                one.report_only,
+            )
+            for one in listed
+        )
+        full = (one.rule for one in usages if one.used_ratio >= _FULL_RATIO and not one.rule.report_only)
+        return StoredQuotas(
+            {one.prefix: one for one in rules}, frozenset(as_text(one.prefix) for one in full)
+        )
+
+    async def set_quota(self, prefix: str, rule: QuotaRule | None) -> None:
+        await (self._quotas.delete(prefix) if rule is None else self._quotas.set(**asdict(rule)))

@@ -79,6 +79,7 @@ class ClusterReconciler:
             if cluster is None:
                 tools.metrics.forget(namespace, name)
                 tools.known_roles.pop((namespace, name), None)
+                tools.known_quotas.pop((namespace, name), None)
                 if memory := self._memories.pop((namespace, name), None):
                     memory.proposals.cancel()
                 return None

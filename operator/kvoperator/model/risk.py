@@ -9,6 +9,7 @@ from typing import Final
 from kvoperator.model.backup import BACKUP_CONDITION
 from kvoperator.model.conditions import Condition, ConditionStatus
 from kvoperator.model.follow import FOLLOW_CONDITION
+from kvoperator.model.quotas import QuotasCondition
 from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.users import UsersCondition
 
@@ -63,7 +64,14 @@ class RiskReason(StrEnum):
 
 
 _PERISHABLE: Final = frozenset(
-    {*RedundancyCondition, *ReadersCondition, *UsersCondition, BACKUP_CONDITION, FOLLOW_CONDITION}
+    {
+        *RedundancyCondition,
+        *ReadersCondition,
+        *UsersCondition,
+        *QuotasCondition,
+        BACKUP_CONDITION,
+        FOLLOW_CONDITION,
+    }
 )
 
 

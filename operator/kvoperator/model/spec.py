@@ -19,6 +19,7 @@ from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
 from kvoperator.model.pod_extras import PodExtras, read_pod_extras
 from kvoperator.model.quantity import duration_text, parse_quantity
+from kvoperator.model.quotas import QuotaRule, read_quotas
 from kvoperator.model.readers import read_readers
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.service import ServiceSpec, read_service
@@ -136,6 +137,7 @@ class ClusterSpec:
     anti_affinity: AntiAffinity = AntiAffinity.PREFERRED
     pod: PodAdditions = field(default_factory=PodAdditions)
     config: MemberConfig = field(default_factory=MemberConfig)
+    quotas: tuple[QuotaRule, ...] = ()
     tls: TlsSpec | None = None
     closes_peer_port: bool = True
     """Whether the operator may create a NetworkPolicy. It lets only members connect to the peer port."""
@@ -198,6 +200,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         anti_affinity=AntiAffinity(reader.choice("antiAffinity", AntiAffinity, AntiAffinity.PREFERRED)),
         pod=read_pod(reader.section("podTemplate")),
         config=_config(reader.section("config"), storage),
+        quotas=read_quotas(reader),
         tls=read_tls(reader.section("tls"), cluster) if reader.has("tls") else None,
         closes_peer_port=reader.section("networkPolicy").boolean("enabled", True),
         service=read_service(reader.section("service")),

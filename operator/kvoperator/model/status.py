@@ -29,7 +29,7 @@ __all__ = [
     "to_timestamp",
 ]
 
-_SECTIONS: Final = ("backup", "follow", "readers", "restore")
+_SECTIONS: Final = ("backup", "follow", "quotas", "readers", "restore")
 """The objects in the status that a lane beside the serial one writes."""
 
 

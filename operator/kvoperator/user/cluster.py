@@ -33,6 +33,8 @@ class UserCluster:
     """The voters that were ready at the last look."""
     obstacle: str
     """Why its users can't be changed now; empty if they can."""
+    user_quotas: tuple[Manifest, ...] = ()
+    """`status.quotas.users`."""
 
     @property
     def service_url(self) -> str:
@@ -79,7 +81,13 @@ async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
     elif cluster_id is None or not ordinals:
         obstacle = "has no ready member"
     return UserCluster(
-        name=name, namespace=namespace, spec=spec, cluster_id=cluster_id, ordinals=ordinals, obstacle=obstacle
+        name=name,
+        namespace=namespace,
+        spec=spec,
+        cluster_id=cluster_id,
+        ordinals=ordinals,
+        obstacle=obstacle,
+        user_quotas=tuple(before.sections.get("quotas", {}).get("users", ())),
     )
 
 

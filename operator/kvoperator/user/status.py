@@ -30,6 +30,9 @@ class UserReason(StrEnum):
     NOT_ALLOWED = "NotAllowed"
     NO_CONSENT = "NoConsent"
     REFUSED = "Refused"
+    QUOTA_PENDING = "QuotaPending"
+    QUOTA_NOT_SET = "QuotaNotSet"
+    PREFIX_FULL = "PrefixFull"
 
 
 _READY: Final = (
@@ -37,12 +40,14 @@ _READY: Final = (
     UserReason.ROTATING,
     UserReason.PASSWORD_RESET,
     UserReason.NO_CONSENT,
+    UserReason.PREFIX_FULL,
     UserReason.MOVE_PENDING,
 )
 _NORMAL: Final = (
     UserReason.READY,
     UserReason.ROTATING,
     UserReason.CLUSTER_NOT_READY,
+    UserReason.QUOTA_PENDING,
     UserReason.MOVE_PENDING,
 )
 

@@ -14,6 +14,7 @@ from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.user.cluster import UserCluster, read_accounts
 from kvoperator.user.plan import Account, is_foreign, plan_accounts
 from kvoperator.user.pods import refresh_mounts
+from kvoperator.user.quotas import quota_problem
 from kvoperator.user.secret import Notes, digest_of, is_own, notes_of, user_secret, values_of
 from kvoperator.user.sources import Sources
 from kvoperator.user.spec import UserSpec
@@ -210,6 +211,8 @@ class Sync:
         elif not status.is_enabled:
             reason = UserReason.AUTHENTICATION_OFF
             message += f", but KVCluster {self.cluster.name} lets anybody in. Set its spec.auth.managed"
+        elif problem := quota_problem(self.user, self.cluster):
+            reason, message = problem
         elif notes.pending:
             reason = UserReason.ROTATING
             message = (

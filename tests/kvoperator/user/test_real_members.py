@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
-from kvclient.errors import AuthenticationFailedError, PermissionDeniedError
+from kvclient.errors import AuthenticationFailedError, PermissionDeniedError, QuotaExceededError
 from kvclient.tokens import Credentials
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import USERS
@@ -35,6 +35,37 @@ class RealWorld(World):
 def endpoint(tmp_path: Path) -> Iterator[str]:
     with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as processes:
         yield processes.endpoints[0]
+
+
+@pytest.mark.slow
+async def test_quotas_are_enforced_shown_and_removed(endpoint: str) -> None:
+    async with Client([endpoint], timeout_s=60) as anybody:
+        world = RealWorld(endpoint, (await anybody.auth.status()).header.cluster_id)
+        await anybody.quotas.set(b"/by-hand\xff/", max_keys=7)
+    world.change_spec({"quotas": [{"prefix": "/*/", "maxKeys": 1}]})
+    add_user(world, quotas=[{"prefix": "/shop/", "maxBytes": "1Ki"}])
+    await world.settle()
+    await turns(world, 3)
+    assert user_condition(world)["reason"] == "AllGood"
+    login = Credentials("root", read_secret(world, "demo-root")["password"])
+    async with Client([endpoint], credentials=login, timeout_s=60) as root:
+        while (await root.quotas.usage()).is_counting:
+            await asyncio.sleep(0.05)
+        with pytest.raises(QuotaExceededError, match="1024"):
+            await root.put("/shop/a", bytes(2000))
+        for key in ("/shop/a", "/secret/a"):
+            await root.put(key, "1")
+        with pytest.raises(QuotaExceededError):
+            await root.put("/shop/b", "1")
+        await turns(world, 3, seconds=30)
+        for ready in (user_condition(world), world.condition("Ready")):
+            assert (ready["status"], ready["reason"]) == ("True", "PrefixFull")
+            assert "secret" not in ready["message"]
+        world.change_spec({"quotas": []})
+        world.kube.mark_deleted(USERS, next(world.kube.all(USERS, NAMESPACE)))
+        world.restart_operator()
+        await turns(world, 3)
+        assert [rule.max_keys for rule in (await root.quotas.list()).rules] == [7]
 
 
 @pytest.mark.slow

@@ -14,7 +14,17 @@ from kvoperator.cluster.plan.decision import Context
 
 __all__ = ["Lane", "all_lanes"]
 
-_FOLDERS: Final = ("children", "certificates", "issuer", "follow", "auth", "backup", "readers", "users")
+_FOLDERS: Final = (
+    "children",
+    "certificates",
+    "issuer",
+    "follow",
+    "auth",
+    "backup",
+    "readers",
+    "users",
+    "quotas",
+)
 """Each has a module `lane` that defines `LANE`."""
 
 _A = TypeVar("_A")

@@ -13,6 +13,7 @@ from kvoperator.model.follow import FollowReason
 from kvoperator.model.inspection import CertificateCondition
 from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ObservedPod
+from kvoperator.model.quotas import QuotasCondition
 from kvoperator.model.readers import ReadersCondition
 from kvoperator.model.restore import ARCHIVE_CONDITION
 from kvoperator.model.status import from_timestamp
@@ -26,6 +27,7 @@ _WARNINGS: Final = frozenset(
     {
         *CertificateCondition,
         *ConsentCondition,
+        *QuotasCondition,
         *UnitsCondition,
         *UsersCondition,
         BACKUP_CONDITION,

@@ -1,7 +1,7 @@
 """Users and roles of the simulated cluster, and ways to change KVUsers and Secrets by hand."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
 from kvclient.tokens import Credentials
@@ -11,6 +11,7 @@ from kvoperator.errors import MemberError
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.model import auth
 from kvoperator.model.consent import ALLOW_USERS
+from kvoperator.model.quotas import QuotaRule, StoredQuotas
 
 if TYPE_CHECKING:
     from kvtest.operator.world import World
@@ -39,6 +40,7 @@ class Accounts:
         self.roles: dict[str, set[str]] = {}
         """The roles of each user."""
         self.permissions: dict[str, dict[tuple[bytes, bytes], auth.Access]] = {}
+        self.quotas: dict[str, QuotaRule] = {}
         self.people: dict[str, str] = {}
         """The users that were made by hand, and their passwords."""
 
@@ -121,11 +123,26 @@ class _Session:
         found = self._state().permissions.get(role)
         return None if found is None else dict(found)
 
+    async def quotas(self) -> StoredQuotas:
+        return StoredQuotas(dict(self._state().quotas))
+
+    async def set_quota(self, prefix: str, rule: QuotaRule | None) -> None:
+        with self._changing(f"quota for {prefix}: {rule}") as state:
+            if rule is None:
+                del state.quotas[prefix]
+            else:
+                state.quotas[prefix] = rule
+
     async def change(self, change: auth.AuthChange) -> None:
+        with self._changing(change) as state:
+            state.change(change)
+
+    @contextmanager
+    def _changing(self, change: object) -> Iterator[Accounts]:
         self._world.say(f"operator: {change}")
         self._world._maybe_fail("member", is_after=False)
         self._world._require(not self._world.follower.forbids_users(self._world), f"{change} while following")
-        self._state().change(change)
+        yield self._state()
         self._world._maybe_fail("member", is_after=True)
 
 

@@ -1,0 +1,1 @@
+"""The lane that sets the quotas of a KVCluster and its KVUsers."""

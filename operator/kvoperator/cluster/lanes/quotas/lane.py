@@ -1,0 +1,93 @@
+"""The entry of this lane in the table: it lists the rules and the KVUsers, and changes rules."""
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+from kvoperator.base.accounts import open_accounts
+from kvoperator.base.kind import Tools
+from kvoperator.base.user_home import home_of
+from kvoperator.clients.accounts import AccountsApi
+from kvoperator.clients.events import Event
+from kvoperator.clients.kube import USERS, KubeReader
+from kvoperator.cluster.act import healthy_endpoints
+from kvoperator.cluster.lanes.quotas import plan
+from kvoperator.cluster.lanes.table import Lane
+from kvoperator.cluster.metadata import is_deleted
+from kvoperator.cluster.plan.changes import Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.errors import KubeConflictError, MemberError
+from kvoperator.model.follow import awaits_fill, is_following
+from kvoperator.model.quotas import QuotaCheck, QuotasCondition, UserQuotas, read_user_quotas
+
+__all__ = ["LANE"]
+
+_LOOK_S: Final = 30.0
+_IDLE_LOOK_S: Final = 3600.0
+"""For a cluster that neither has nor wants a rule of the operator."""
+
+
+async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas]:
+    spec, observed = context.spec, context.observed
+    key = observed.namespace, observed.name
+    if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
+        tools.known_quotas.pop(key, None)  # the members may come back with other data
+        return Proposal()
+    users = await _users(tools.cache, *key)
+    check = tools.known_quotas.setdefault(key, QuotaCheck())
+    is_standby = is_following(spec.follow, observed.status)
+    basis = spec.quotas, users, observed.status.cluster_id, is_standby
+    is_used = spec.quotas or users or is_standby or "quotas" in observed.status.sections
+    if check.basis != basis or abs(context.now_s - check.time_s) >= (_LOOK_S if is_used else _IDLE_LOOK_S):
+        try:
+            async with await _accounts(context, tools) as accounts:
+                check.stored = await accounts.quotas()
+        except MemberError as error:
+            return plan.plan_unchecked(context, users, str(error))
+        check.basis, check.time_s, check.may_change = basis, context.now_s, True
+    proposal = plan.plan_quotas(context, users, check)
+    if check.may_change and not proposal.changes:
+        check.failure = ""
+    return proposal
+
+
+async def _users(kube: KubeReader, namespace: str, cluster: str) -> list[UserQuotas]:
+    found = []
+    for user in await kube.list(USERS, namespace):
+        if (user.get("spec") or {}).get("quotas") and not is_deleted(user):
+            named = user["spec"]["clusterRef"]["name"]
+            if cluster in (named, await home_of(kube, user, named)):
+                found.append(read_user_quotas(user))
+    return sorted(found, key=lambda one: one.name)
+
+
+async def _accounts(context: Context, tools: Tools) -> AbstractAsyncContextManager[AccountsApi]:
+    return await open_accounts(tools, context.observed.namespace, context.spec, healthy_endpoints(context))
+
+
+async def _act(action: plan.ChangeQuotas, context: Context, tools: Tools) -> Sequence[Event]:
+    key = context.observed.namespace, context.observed.name
+    check = tools.known_quotas.pop(key, QuotaCheck())
+    try:
+        async with await _accounts(context, tools) as accounts:
+            if (await accounts.quotas()).rules != action.before:
+                raise KubeConflictError("somebody has just changed a quota", code=409)
+            for prefix, rule in action.steps:
+                await accounts.set_quota(prefix, rule)
+    except MemberError as error:
+        check.failure, check.may_change = str(error), False
+        tools.known_quotas[key] = check
+        raise
+    return [
+        Event(
+            reason="QuotaRemoved",
+            message=f'removed the quota of {action.before[prefix].owner} for "{prefix}"',
+        )
+        for prefix, rule in action.steps
+        if rule is None
+    ]
+
+
+LANE: Final[Lane[plan.ChangeQuotas]] = Lane(
+    propose_live=_propose, act=_act, conditions=tuple(QuotasCondition)
+)

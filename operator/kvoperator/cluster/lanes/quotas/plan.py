@@ -1,0 +1,127 @@
+"""Compares the members' rules with those of the KVCluster and its KVUsers.
+
+Each rule names its owner, so the comparison also holds for data that was restored or copied.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvoperator.cluster.lanes.quotas.precedence import Wanted
+from kvoperator.cluster.plan.changes import Change, Proposal
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.model.conditions import ConditionStatus, ConditionType, condition
+from kvoperator.model.follow import is_following
+from kvoperator.model.quotas import (
+    CLUSTER_OWNER,
+    QuotaCheck,
+    QuotaRule,
+    QuotasCondition,
+    QuotasReason,
+    UserQuotas,
+)
+
+__all__ = ["ChangeQuotas", "plan_quotas", "plan_unchecked"]
+
+_RULES_PER_PASS: Final = 50
+"""Each is a write, and the cluster's other lanes wait meanwhile."""
+_NAMED_RULES: Final = 3
+
+_Verdict = tuple[QuotasReason, str]
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeQuotas:
+    before: Mapping[str, QuotaRule]
+    steps: tuple[tuple[str, QuotaRule | None], ...]
+    """Prefixes with their new rules. None deletes a rule."""
+
+
+def plan_quotas(context: Context, users: Sequence[UserQuotas], check: QuotaCheck) -> Proposal[ChangeQuotas]:
+    stored = check.stored.rules
+    wanted = Wanted(stored, context.spec.quotas, users)
+    # In this order, a child that has a rule of its own never falls under a wildcard for a moment.
+    new = sorted(set(wanted.rules.values()) - set(stored.values()), key=lambda one: (one.depth, one.prefix))
+    old = sorted(
+        (one for one in stored.values() if one.prefix not in wanted.rules), key=lambda one: -one.depth
+    )
+    if is_following(context.spec.follow, context.observed.status):
+        message = (
+            f"the promotion removes the quotas for {_names(old)}. Add them to this cluster or its KVUsers"
+        )
+        return _shown(context, (QuotasReason.UNCLAIMED, message) if old else None)
+    if not (context.spec.quotas or users or old):
+        return _shown(context, None)
+
+    def verdict(owner: str) -> _Verdict:
+        # The KVCluster also answers for the rules of deleted KVUsers.
+        due = [one for one in new if one.owner == owner]
+        due += (one for one in old if owner in (one.owner, CLUSTER_OWNER))
+        return _verdict(owner, due, wanted, check)
+
+    proposal = _shown(context, verdict(CLUSTER_OWNER), [(one, verdict(one.owner)) for one in users])
+    if not (new or old) or not check.may_change:
+        return proposal
+    steps = (*((one.prefix, one) for one in new), *((one.prefix, None) for one in old))
+    change = Change(
+        action=ChangeQuotas(stored, steps[:_RULES_PER_PASS]),
+        subject="quotas",
+        description=f"changing the quotas for {_names([*new, *old])}",
+        needs_second_look=False,  # the lane itself lists the rules again
+        is_routine=bool(check.failure) or _is_ready(context),
+    )
+    return replace(proposal, changes=(change,))
+
+
+def plan_unchecked(context: Context, users: Sequence[UserQuotas], error: str) -> Proposal[ChangeQuotas]:
+    """The KVUsers' entries stay as they are: a failed look changes no rule."""
+    if not (context.spec.quotas or users or "quotas" in context.observed.status.sections):
+        return Proposal()
+    shown = _shown(context, (QuotasReason.NOT_SET, f"the operator can't list the quotas: {error}"))
+    return Proposal(conditions=shown.conditions)
+
+
+def _verdict(owner: str, due: Sequence[QuotaRule], wanted: Wanted, check: QuotaCheck) -> _Verdict:
+    if due and check.failure:
+        return QuotasReason.NOT_SET, f"the operator can't change the quotas: {check.failure}"
+    if due:
+        return QuotasReason.PENDING, f"changing the quotas for {_names(due)}"
+    if owner in wanted.problems:
+        return QuotasReason.NOT_SET, wanted.problems[owner]
+    rules = (wanted.rules[prefix] for prefix in sorted(check.stored.full) if prefix in wanted.rules)
+    if full := [one for one in rules if one.owner == owner]:
+        # Not the child's name: that is data, which a reader of the status may have no right to see.
+        return (
+            QuotasReason.FULL,
+            f"the quota for {_names(full)} is used up, or nearly. See kubectl kv quota usage",
+        )
+    return QuotasReason.SET, "the members have the rules of spec.quotas"
+
+
+def _shown(
+    context: Context, own: _Verdict | None, users: Iterable[tuple[UserQuotas, _Verdict]] = ()
+) -> Proposal[ChangeQuotas]:
+    if own is None:
+        return Proposal(sections={"quotas": None})
+    status = ConditionStatus.UNKNOWN if own[0] is QuotasReason.PENDING else own[0] is QuotasReason.SET
+    entries = [
+        {"name": one.name, "uid": one.uid, "generation": one.generation, "reason": why.value, "message": text}
+        for one, (why, text) in users
+    ]
+    return Proposal(
+        conditions=(condition(QuotasCondition.READY, status, *own, generation=context.observed.generation),),
+        sections={"quotas": {"users": entries}},
+    )
+
+
+def _is_ready(context: Context) -> bool:
+    """After a change of its own spec, the cluster becomes Ready only once the rules are set."""
+    ready = (ConditionType.READY, "True", context.observed.generation)
+    return any(
+        (one.type, one.status, one.observed_generation) == ready for one in context.observed.status.conditions
+    )
+
+
+def _names(rules: Sequence[QuotaRule]) -> str:
+    named = ", ".join(f'"{one.prefix}"' for one in rules[:_NAMED_RULES])
+    return named + (f" and {len(rules) - _NAMED_RULES} more" if len(rules) > _NAMED_RULES else "")

@@ -1,0 +1,73 @@
+"""Decides which rule a prefix gets: that of a person, else the KVCluster's, else a KVUser's."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvoperator.model.quotas import QuotaRule, UserQuotas
+
+__all__ = ["Wanted"]
+
+_MAX_RULES: Final = 3000
+"""Members take 4,096. KVUsers must leave room for the administrator's."""
+
+
+class Wanted:
+    """All ``rules`` that the cluster should have, by prefix, and the first of each owner's ``problems``."""
+
+    def __init__(
+        self, stored: Mapping[str, QuotaRule], own: Sequence[QuotaRule], users: Sequence[UserQuotas]
+    ) -> None:
+        self.rules = {prefix: rule for prefix, rule in stored.items() if not rule.is_managed}
+        self.problems: dict[str, str] = {}
+        for rule in own:
+            self._add(rule)
+        asked = [rule for user in users for rule in self._permitted(user, stored)]
+        held = {(rule.prefix, rule.owner) for rule in stored.values()}
+        # Of two KVUsers, the one that has the rule keeps it.
+        asked.sort(key=lambda rule: ((rule.prefix, rule.owner) not in held, rule.owner))
+        added = [rule for rule in asked if self._has_room(rule) and self._add(rule)]
+        parents = [rule for rule in self.rules.values() if rule.depth and not rule.report_only]
+        for rule in added:
+            for parent in parents:
+                if parent.owner != rule.owner and rule.replaces(parent):
+                    self._keep_within(rule, parent)
+
+    def _permitted(self, user: UserQuotas, stored: Mapping[str, QuotaRule]) -> list[QuotaRule]:
+        rules = user.rules
+        if user.error:  # a typing error lifts no limit
+            self.problems[user.owner] = user.error
+            rules = tuple(rule for rule in stored.values() if rule.owner == user.owner)
+        for rule in rules:
+            if not rule.base.startswith(user.writable):
+                self._note(rule, "is not set: it must be within a prefix that the user may write")
+        return [rule for rule in rules if rule.base.startswith(user.writable)]
+
+    def _has_room(self, rule: QuotaRule) -> bool:
+        if len(self.rules) >= _MAX_RULES:
+            self._note(rule, f"is not set: the cluster has {_MAX_RULES} rules")
+        return len(self.rules) < _MAX_RULES
+
+    def _add(self, rule: QuotaRule) -> bool:
+        holder = self.rules.setdefault(rule.prefix, rule)
+        if holder is not rule and holder.is_managed:
+            self._note(rule, f"is not set: {holder.owner} has a rule for the same prefix")
+        elif holder is not rule:
+            self._note(rule, "is not set: a rule was set by hand. Remove that with kubectl kv quota delete")
+        return holder is rule
+
+    def _keep_within(self, asked: QuotaRule, parent: QuotaRule) -> None:
+        """A child's rule replaces its parent's, so it must carry the parent's limits."""
+        if asked.report_only:
+            self.rules.pop(asked.prefix, None)
+            self._note(asked, f'is not set: with reportOnly, it would lift the rule "{parent.prefix}"')
+            return
+        for name in ("max_keys", "max_bytes", "max_bytes_per_second"):
+            rule, bound = self.rules[asked.prefix], getattr(parent, name)
+            if bound and not 0 < getattr(rule, name) <= bound:
+                self.rules[rule.prefix] = replace(rule, **{name: bound})
+            if 0 < bound < getattr(asked, name):
+                self._note(asked, f'is lowered to {bound}, the limit of the rule "{parent.prefix}"')
+
+    def _note(self, rule: QuotaRule, problem: str) -> None:
+        self.problems.setdefault(rule.owner, f'the quota for "{rule.prefix}" {problem}')

@@ -1,0 +1,148 @@
+"""Quotas for prefixes: what a KVCluster and its KVUsers ask for, and what the members have."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Any, Final
+
+from kvoperator.model.quantity import parse_quantity
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = [
+    "CLUSTER_OWNER",
+    "QuotaCheck",
+    "QuotaRule",
+    "QuotasCondition",
+    "QuotasReason",
+    "StoredQuotas",
+    "UserQuotas",
+    "read_quotas",
+    "read_user_quotas",
+]
+
+CLUSTER_OWNER: Final = "KVCluster"
+"""Without the cluster's name, so that a restored cluster or a standby takes the rules over."""
+_USER_OWNER: Final = "KVUser "
+_PATTERN: Final = re.compile(r"[^*]*(\*/)*")
+_MAX_PREFIX_BYTES: Final = 256
+
+
+class QuotasCondition(StrEnum):
+    READY = "QuotasReady"
+
+
+class QuotasReason(StrEnum):
+    SET = "QuotasSet"
+    PENDING = "Pending"
+    NOT_SET = "QuotaNotSet"
+    FULL = "PrefixFull"
+    UNCLAIMED = "QuotaNotInSpec"
+
+
+@dataclass(frozen=True, slots=True)
+class QuotaRule:
+    """A limit of 0 means none."""
+
+    prefix: str
+    owner: str = ""
+    max_keys: int = 0
+    max_bytes: int = 0
+    max_bytes_per_second: int = 0
+    report_only: bool = False
+
+    @property
+    def is_managed(self) -> bool:
+        return self.owner == CLUSTER_OWNER or self.owner.startswith(_USER_OWNER)
+
+    @property
+    def base(self) -> str:
+        """The prefix without its wildcards."""
+        return self.prefix.partition("*")[0]
+
+    @property
+    def depth(self) -> int:
+        return self.prefix.count("*")
+
+    def replaces(self, other: "QuotaRule") -> bool:
+        """Whether this rule is for one child of ``other``. The members then ignore ``other`` there."""
+        if self.depth or not other.depth or not self.prefix.startswith(other.base):
+            return False
+        return self.prefix.endswith("/") and self.prefix.count("/", len(other.base)) == other.depth
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserQuotas:
+    """What one KVUser asks for."""
+
+    name: str
+    uid: str
+    generation: int
+    rules: tuple[QuotaRule, ...] = ()
+    writable: tuple[str, ...] = ()
+    error: str = ""
+
+    @property
+    def owner(self) -> str:
+        return _USER_OWNER + self.name
+
+
+@dataclass(frozen=True, slots=True)
+class StoredQuotas:
+    rules: Mapping[str, QuotaRule] = field(default_factory=dict)
+    full: frozenset[str] = frozenset()
+    """The rules under which a prefix is full, or nearly."""
+
+
+@dataclass(slots=True, kw_only=True)
+class QuotaCheck:
+    """The last look at a cluster's rules. A look needs a login, which costs a bcrypt hash."""
+
+    basis: object = None
+    time_s: float = 0.0
+    stored: StoredQuotas = field(default_factory=StoredQuotas)
+    failure: str = ""
+    """Why the last change has failed."""
+    may_change: bool = True
+    """False from a failure until the next look."""
+
+
+def read_quotas(spec: Reader, owner: str = CLUSTER_OWNER) -> tuple[QuotaRule, ...]:
+    rules: dict[str, QuotaRule] = {}
+    for one in spec.sections("quotas"):
+        prefix = one.text("prefix") or ""
+        if not one.has("prefix") or prefix in rules:
+            raise SpecError(one.path("prefix"), one.value("prefix"), "set, and unlike the other prefixes")
+        if not _PATTERN.fullmatch(prefix) or len(prefix.encode()) > _MAX_PREFIX_BYTES:
+            bound = f"at most {_MAX_PREFIX_BYTES} bytes, with wildcards only at its end, as in /apps/*/"
+            raise SpecError(one.path("prefix"), prefix, bound)
+        keys, size, rate = (_limit(one, name) for name in ("maxKeys", "maxBytes", "maxBytesPerSecond"))
+        rules[prefix] = QuotaRule(prefix, owner, keys, size, rate, one.boolean("reportOnly", False))
+        one.refuse_others()
+    return tuple(rules.values())
+
+
+def read_user_quotas(user: Mapping[str, Any]) -> UserQuotas:
+    """An error here must not keep the KVUser's own passes from revoking a permission, so it isn't raised."""
+    metadata, spec = user["metadata"], Reader(user["spec"], "spec")
+    found = UserQuotas(name=metadata["name"], uid=metadata["uid"], generation=metadata.get("generation", 0))
+    try:
+        writes = (one for one in spec.sections("permissions") if one.text("access") in ("Write", "ReadWrite"))
+        found = replace(
+            found, writable=tuple(one.text("prefix") or "" for one in writes if one.has("prefix"))
+        )
+        return replace(found, rules=read_quotas(spec, found.owner))
+    except SpecError as error:
+        return replace(found, error=str(error))
+
+
+def _limit(rule: Reader, name: str) -> int:
+    if (text := rule.scalar(name)) is None:
+        return 0
+    try:
+        limit = int(parse_quantity(text))
+    except ValueError:
+        limit = 0
+    if not 1 <= limit < 2**63:
+        raise SpecError(rule.path(name), text, "at least 1 and below 8Ei, or left out for no limit")
+    return limit
