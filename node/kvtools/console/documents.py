@@ -6,7 +6,7 @@ from typing import Any, Final, NoReturn
 
 import yaml
 
-__all__ = ["as_json", "as_yaml", "indented", "parsed_json", "syntax_error"]
+__all__ = ["as_json", "as_yaml", "exact_float", "indented", "parsed_json", "syntax_error"]
 
 # Each level is indented further, so the text of a deeper value would grow quadratically.
 _MAX_DEPTH: Final = 100
@@ -51,6 +51,11 @@ _Dumper.add_representer(_Number, _Dumper.represent_number)
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     last = {name: at for at, (name, _) in enumerate(pairs)}
     return {name if last[name] == at else _Repeated(name): part for at, (name, part) in enumerate(pairs)}
+
+
+def exact_float(text: str) -> float | str:
+    """Return a float only if it would be written the same way again."""
+    return float(text) if repr(float(text)) == text and "e" not in text else _Number(text)
 
 
 def parsed_json(text: str | None) -> Any:

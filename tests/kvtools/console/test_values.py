@@ -93,6 +93,11 @@ def test_a_long_value_is_cut_until_all_is_asked_for() -> None:
         assert (cut["is_cut"], whole["is_cut"], whole["text"].startswith(cut["text"])) == (True, False, True)
 
 
+def test_json_inside_an_object_keeps_its_numbers() -> None:
+    value = envelope(b"apps/v1", b"ControllerRevision", field(2, field(1, b'{"a":1.10,"b":0.5}')))
+    assert "a: 1.10\n  b: 0.5\n" in show(b"key", value, View("yaml"))["text"]
+
+
 def test_unknown_kinds_and_fields_keep_their_numbers() -> None:
     raw = field(1, field(1, b"web")) + b"\x78\x07"
     assert decode(envelope(b"example.test/v1", b"Build", raw)) == {

@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
+from kvtools.console.documents import exact_float
 from kvtools.console.kubernetes.wire import by_number, fields, guessed, signed
 
 __all__ = ["CBOR_MAGIC", "MAGIC", "decode"]
@@ -98,6 +99,6 @@ def _value(kind: str, content: Any) -> Any:
             return [_value("string", item) for _, item in fields(content)]
     raw = parts.get(1, b"null")  # FieldsV1 and RawExtension
     try:
-        return json.loads(raw)
+        return json.loads(raw, parse_float=exact_float)
     except ValueError:
         return decode(raw) or _value("bytes", raw)
