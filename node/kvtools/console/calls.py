@@ -17,7 +17,7 @@ from typing import Any, Final
 from aiohttp import WSCloseCode, WSMsgType, web
 from kvclient.errors import KvClientError
 
-from kvtools.console import access, drafts, edits, leases, load, records, scans, tree
+from kvtools.console import access, drafts, edits, exports, leases, load, records, scans, tree
 from kvtools.console.messages import Answers, Json, RefusedError, from_wire, to_wire
 from kvtools.console.monitor import Monitor
 from kvtools.console.store import Store
@@ -27,7 +27,7 @@ __all__ = ["Calls"]
 logger = logging.getLogger(__name__)
 
 _READS: Final[tuple[Callable[..., Answers], ...]] = (
-    *(tree.folder, tree.changes, scans.search, scans.usage, load.load),
+    *(tree.folder, tree.changes, scans.search, scans.usage, load.load, exports.export),
     *(records.record, records.value, records.raw, records.history, records.difference),
     *(leases.leases, leases.time_left, leases.locks, access.access, edits.weigh, drafts.check, drafts.review),
 )

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 from kvclient import Client
 from kvclient.txn import op_put
-from kvtest.commands import call_kvctl
+from kvtest.commands import Finished, call_kvctl
 from kvtest.console import CHROMIUM, NO_CHROMIUM, Console, chromium, new_page, running_console
 from kvtest.kubernetes_samples import recorded
 from kvtest.processes import ClusterProcesses, wait_until
@@ -88,6 +88,12 @@ def button(page: Page, name: str) -> Locator:
 
 def region(page: Page, name: str) -> Locator:
     return page.get_by_role("region", name=name, exact=True)
+
+
+def kvctl(cluster: ClusterProcesses, *arguments: str) -> Finished:
+    patient = ("--dial-timeout=60s", "--command-timeout=60s")
+    with ThreadPoolExecutor() as pool:  # Playwright's event loop runs in this thread.
+        return pool.submit(call_kvctl, cluster.endpoints, *patient, *arguments).result()
 
 
 def edit(page: Page, key: str) -> Locator:
@@ -242,6 +248,20 @@ def test_a_key_is_restored_renamed_and_given_a_ttl(page: Page, kv: Client) -> No
     assert [(each.key, each.value) for each in kv.get_prefix("moved/")] == [("moved/b", b"\xff\r\n")]
 
 
+def test_an_export_is_the_file_of_kvctl(page: Page, kv: Client, cluster: ClusterProcesses) -> None:
+    kv.put("saved/é", "1.10\r\n😀")
+    kv.put(b"saved/\xff", b"\x00\xfe")
+    go(page, "keys", "saved/")
+    button(page, "Export…").click()
+    for form in ("yaml", "json"):
+        button(page, form.upper()).click()
+        with page.expect_download() as saved:
+            button(page, "Export").click()
+        expect(page.get_by_role("dialog")).to_contain_text("Exported 2 keys")
+        assert saved.value.suggested_filename.endswith(form)
+        assert saved.value.path().read_bytes() == kvctl(cluster, "export", "saved/", "--format", form).stdout
+
+
 @pytest.mark.nightly
 def test_a_key_is_created_copied_and_restored_after_its_deletion(page: Page, kv: Client) -> None:
     go(page, "keys", "made/")
@@ -277,8 +297,7 @@ def test_a_user_with_one_prefix_is_told_what_each_page_covers(
             "role grant-permission shop write shop/own/ --prefix",
             "auth enable",
         ):
-            with ThreadPoolExecutor() as pool:  # Playwright's event loop runs in this thread.
-                assert pool.submit(call_kvctl, cluster.endpoints, *command.split()).result().code == 0
+            assert kvctl(cluster, *command.split()).code == 0
         with running_console(cluster.endpoints, "--write", "--user=shop:s") as console:
             loaded: list[str] = []
             page.on("request", lambda sent: loaded.append(sent.url))

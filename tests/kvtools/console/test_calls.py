@@ -15,7 +15,7 @@ from kvclient.keys import KeyRange, prefix
 from kvclient.tokens import Credentials
 from kvclient.txn import op_put
 from kvtest.processes import ClusterProcesses
-from kvtools.console import access, edits, leases, records, scans, tree
+from kvtools.console import access, edits, exports, leases, records, scans, tree
 from kvtools.console import store as store_module
 from kvtools.console.members import Members, health
 from kvtools.console.messages import Answers, Json, RefusedError, from_wire
@@ -273,6 +273,9 @@ async def test_a_user_with_a_small_permission_sees_just_that(
                 rows = (await last(leases.leases(store, text=text)))["leases"]
                 assert [row["keys"] for row in rows if row["keys"]] == [["one"]]
             assert (store.writable, store.sees_all(b"/pub/"), store.sees_all(b"/")) == ([], True, False)
+            assert (await last(exports.export(store, b"/pub/")))["scanned"] == 3
+            with pytest.raises(RefusedError, match="may not read all"):
+                await last(exports.export(store, b"/"))
             assert (await last(access.access(store)))["users"] == [{"name": "ann", "roles": ["reader"]}]
             assert len((await last(access.access(Store(root, "root"))))["users"]) == 2
             with pytest.raises(PermissionDeniedError):

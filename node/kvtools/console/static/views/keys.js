@@ -7,6 +7,7 @@ import { mayWriteAll, mayWriteSome } from "../permissions.js";
 import { html, useState } from "../preact.js";
 import { DeleteDialog } from "./actions.js";
 import { DraftNotice, EditDialog } from "./editor.js";
+import { ExportDialog } from "./export.js";
 import { Record } from "./record.js";
 import { Matches, SearchForm } from "./search.js";
 import { Tree } from "./tree.js";
@@ -33,6 +34,7 @@ function FolderPane({ folder, live, isLive, session }) {
       <h2>${folder ? html`<${Path} name=${folder} view="keys" />` : session.is_confined ? "Your keys" : "All keys"}</h2>
       <span class="tools">
         <a class="button" href=${link("usage", folder)}>What fills it?</a>
+        <button onClick=${() => setDialog("export")}>Export…</button>
         ${mayWriteSome(session, folder) && html`<button onClick=${() => setDialog("new")}>New key</button>`}
         ${folder && mayWriteAll(session, folder) && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete…</button>`}
       </span>
@@ -54,6 +56,7 @@ function FolderPane({ folder, live, isLive, session }) {
           ${isLive ? "Changes in this folder appear here as they happen." : "Live changes are off."}
         <//>`}
     ${dialog === "new" && html`<${EditDialog} name=${folder} isNew reveals=${reveals} onReveal=${setReveals} onClose=${close} />`}
+    ${dialog === "export" && html`<${ExportDialog} name=${folder} onClose=${close} />`}
     ${dialog === "delete" && html`<${DeleteDialog} name=${folder} isFolder onClose=${close} />`}`;
 }
 
