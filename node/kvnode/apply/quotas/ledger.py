@@ -92,16 +92,17 @@ class Ledger:
         """Count up to ``limit`` more keys for these rules."""
         for rule in rules:
             while rule.cursor is not None and limit > 0:
-                limit -= self._count_slice(rule, max(rule.cursor, rule.base), min(limit, RECORDS_PER_STEP))
-                batch.put(_CURSOR_PREFIX + rule.pattern, rule.cursor or b"")
+                limit -= self._count_slice(rule, min(limit, RECORDS_PER_STEP), batch)
                 self._save(batch)
                 yield None
 
-    def _count_slice(self, rule: Rule, start: bytes, limit: int) -> int:
+    def _count_slice(self, rule: Rule, limit: int, batch: WriteBatch) -> int:
+        start = rule.cursor or rule.base
         versions, last = self._store.index.slice(start, prefix_end(rule.base), limit)
         for key, packed in versions:
             self._add(rule, key, 1, self.size_of(key, packed))
         rule.cursor = None if last is None else last + b"\0"
+        batch.put(_CURSOR_PREFIX + rule.pattern, rule.cursor or b"")
         return max(len(versions), 1)
 
     def forget(self, rules: list[Rule], batch: WriteBatch) -> Steps[None]:
