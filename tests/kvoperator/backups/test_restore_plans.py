@@ -256,3 +256,14 @@ async def test_a_restore_starts_the_members_that_it_waits_for() -> None:
     world.kube.remove(STATEFUL_SETS, world.kube.find(STATEFUL_SETS, NAMESPACE, NAME))
     await until(world, "Restored")
     assert world.swaps == 1
+
+
+async def test_a_restore_that_outlasts_its_kvcluster_is_never_shown_as_failed() -> None:
+    world = await running(1)
+    world.ask_for_restore()
+    await until(world, "Stopping")
+    world.kube.remove(CLUSTERS, former := the_cluster(world))
+    world.kube.put(CLUSTERS, {key: one for key, one in former.items() if key != "status"})
+    phases = set()
+    await until(world, "Restored", lambda: phases.add(shown(world).get("phase")))
+    assert "Failed" not in phases

@@ -29,7 +29,7 @@ from kvoperator.model import names
 from kvoperator.model.actions import DeleteClaim, DeletePod, PatchClaim
 from kvoperator.model.causes import Cause
 from kvoperator.model.conditions import Reason
-from kvoperator.model.observed import Observed, hex_id
+from kvoperator.model.observed import ClusterId, Observed, hex_id
 from kvoperator.model.restore import ANNOTATION_RESTORE, Failure, Phase, Progress
 from kvoperator.model.status import parse_id
 
@@ -60,6 +60,9 @@ def restore_in_place(context: Context) -> Decision | None:
         step = {Phase.GATHERING: _gather, Phase.STOPPING: _stop, Phase.PREPARING: _prepare}
         missing = None if context.observed.workload else wait("waiting for the StatefulSet")
         decision = apply_workload(context) or missing or step.get(progress.phase, _swap)(context, progress)
+    if context.observed.status.cluster_id is None and (former_id := parse_id(progress.former_id)):
+        # The status was lost, and the client Service needs an ID.
+        decision = replace(decision, cluster_id=ClusterId(former_id))
     return replace(decision, reason=Reason.RESTORING, operation=None)
 
 

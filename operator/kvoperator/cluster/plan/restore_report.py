@@ -74,6 +74,8 @@ def _section(context: Context) -> Mapping[str, Any]:
         is_asked = bool(progress.request) and progress.request == observed.annotations.get(ANNOTATION_RESTORE)
         if progress.is_active or is_asked or _is_unfinished(before):
             return _shown(progress.phase, progress.result, request)
+    elif (claim := observed.claim(0)) and claim.restore and claim.restore.is_active:
+        return before  # the restore goes on once the volume is adopted
     if (text := new_request(observed)) and (why := refusal(context, text)):
         error = shortened(f"the request is refused: {why}", MAX_MESSAGE_LENGTH)
         return _shown(Phase.FAILED, {"error": error}, short_hash(text))
