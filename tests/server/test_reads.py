@@ -205,3 +205,20 @@ def test_reads_that_take_long_are_answered_over_several_turns():
     reads.release()
     reads.release()
     assert [name for name, _ in outcomes.results] == [*"abcde"]
+
+
+def test_only_reads_from_before_the_question_are_answered_early():
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
+    reads.add(outcomes.of("get"), 0.0)
+    reads.add(outcomes.of("probe"), 0.0, is_urgent=True, may_be_early=True)
+    reads.add(outcomes.of("users"), 0.0, is_urgent=True)
+    reads.confirmed(5, begun(reads))
+    held = reads.held()
+    reads.add(outcomes.of("later"), 0.0)
+    reads.confirmed(5, begun(reads))
+    reads.answer_early(held)
+    assert outcomes.results == [("probe", None), ("get", None)]
+    reads.applied(5)
+    reads.answer_early(held)
+    assert outcomes.results[2:] == [("users", None), ("later", None)]
+    assert not len(reads)

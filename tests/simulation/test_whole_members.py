@@ -78,6 +78,12 @@ def test_the_usage_of_quotas_equals_a_recount() -> None:
     pytest.fail(f"these never happened: {missing}")
 
 
+@pytest.mark.parametrize("voters", [1, 3])
+def test_reads_are_answered_during_a_committed_deletion(voters: int) -> None:
+    plan = replace(PLANS["long-deletions"], voters=voters, seconds=5.0, conf_changes=0.0, reader_changes=0.0)
+    assert any(run(seed, plan)["read during a command"] for seed in range(30))
+
+
 def test_a_new_reader_with_a_full_disk_raises_no_alarm() -> None:
     """With this seed, a reader's disk is nearly full before it has applied its own addition."""
     assert run(90, PLANS["readers"])["acknowledged"]

@@ -126,7 +126,7 @@ class Gate:
     async def confirm_linearizable(self) -> None:
         """Like ``linearizable``, for coroutines; raises ``KvError``."""
         if not self.member.applier.following.is_on:
-            await self.member.consensus.confirm_linearizable()
+            await self.member.consensus.confirm_linearizable(may_be_early=True)
         if self.member.applier.following.is_on:
             confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self.linearizable(resolver(confirmed))

@@ -91,7 +91,7 @@ class ConsensusPort(Protocol):
         """Call ``done(None)`` once local state contains everything that was committed before this call."""
         ...
 
-    async def confirm_linearizable(self) -> None:
+    async def confirm_linearizable(self, *, may_be_early: bool = False) -> None:
         """Like ``linearizable``, for coroutines; raises ``KvError``."""
         ...
 

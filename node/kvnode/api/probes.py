@@ -171,7 +171,7 @@ class Probes:
 
         unsubscribe = member.consensus.on_leader_change(check_leader)
         check_leader()
-        reading = asyncio.ensure_future(member.consensus.confirm_linearizable())
+        reading = asyncio.ensure_future(member.consensus.confirm_linearizable(may_be_early=True))
         losing = asyncio.ensure_future(lost.wait())
         try:
             while not (reading.done() or losing.done()):

@@ -169,7 +169,8 @@ class Leases:
         # The client must see everything here that its own member has applied.
         await self._consensus.confirm_linearizable()
         # A long deletion takes the keys off the lease in steps.  The client must see all of them or none.
-        if keys:
+        # And it must not learn of a revocation while reads still return the keys.
+        if keys or lease_id not in self._state.applier.lessor:
             try:
                 async with asyncio.timeout(self._timeout_s):
                     await self._state.written()

@@ -27,6 +27,7 @@ from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
+from kvnode.server.core.early_reads import EarlyReads
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.reactions import Reactions
 from kvnode.server.core.replica import Replica
@@ -127,6 +128,7 @@ class Member:
         self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)
         self._corruption = CorruptionChecks(config, consensus, state, transport, calls)
         self._joining = Joining(config, consensus, state, self._corruption, self.leveling)
+        self._early_reads = EarlyReads(consensus, transport, calls, lambda: self.is_published)
 
     # What services use most.
 
@@ -220,6 +222,7 @@ class Member:
     def _start_jobs(self) -> None:
         """Start the background jobs.  ``Jobs`` restarts a job that fails."""
         start, state = self._jobs.start, self.state
+        start("answering reads during long commands", self._early_reads.run)
         start("the first election", self.leadership.elect_first)
         start("publishing this member's name", self._joining.publish)
         start("raising the feature level", self.leveling.raise_after_delay)

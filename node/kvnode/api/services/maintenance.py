@@ -99,7 +99,7 @@ class MaintenanceService:
         Every user may list alarms.  Only root may raise or clear them; this is checked when it is applied.
         """
         if request.action == AlarmRequest.GET:
-            await self._member.consensus.confirm_linearizable()
+            await self._member.consensus.confirm_linearizable(may_be_early=True)
             return AlarmResponse(alarms=self._alarms(request.alarm) + self._fences(request.alarm))
         check_alarm(request)
         stops_writes = request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.CORRUPT

@@ -75,6 +75,11 @@ class Applying:
         #: Set while entries are being applied that take several steps.
         self._work: Work | None = None
         self._work_ended = asyncio.Event()
+        #: Set whenever more reads may have begun to wait for that work.
+        self.delays_reads = asyncio.Event()
+        #: The end of the log when the membership last changed, and ``_rules`` before the open batch.
+        self._reconfigured_index = 0
+        self._rules_before: object = None
         #: Entries to apply at the start of the next turn.
         self._postponed: Apply | None = None
         self._unchecked_bytes = 0
@@ -95,6 +100,28 @@ class Applying:
     def is_busy(self) -> bool:
         """Whether entries are being applied that take several turns."""
         return self._work is not None
+
+    @property
+    def shown_index(self) -> int:
+        """The last entry whose effect clients may have seen, here or on a member that this one removed."""
+        return max(self._replica.applied_index, self._reconfigured_index)
+
+    @property
+    def has_same_rules(self) -> bool:
+        """Whether the open batch has changed no permissions or alarms, and the cluster follows no source.
+
+        Unlike changes of keys, these are visible before the batch ends.
+        """
+        return self._rules() == self._rules_before and not self._replica.applier.following.is_on
+
+    def _rules(self) -> object:
+        applier = self._replica.applier
+        return (
+            applier.auth.revision,
+            applier.auth.is_enabled,
+            applier.following.is_on,
+            applier.alarms.raised(),
+        )
 
     async def idle(self) -> None:
         """Wait until ``is_busy`` is false.  That lasts until the caller next waits."""
@@ -119,6 +146,10 @@ class Applying:
         """Apply entries, then answer the requests that waited for them."""
         # The loop's own clock does not advance within a turn.
         begun_s = time.perf_counter()
+        if self.is_busy:
+            self.delays_reads.set()
+        elif effect.entries:
+            self._rules_before = self._rules()
         steps = self._requests.apply(effect, self._applied)
         if at_once:
             self._finished(effect, begun_s, finish(steps))
@@ -129,6 +160,7 @@ class Applying:
             self._finished(effect, begun_s, done.value)
             return
         self._replica.node.hold_committed(on=True)
+        self.delays_reads.set()
         ended = partial(self._ended, effect, begun_s)
         self._work = this_scheduler().start(steps, Priority.APPLY, ended, thread=self._write, after=step)
         if self._is_stopped:
@@ -147,6 +179,11 @@ class Applying:
 
     def _applied(self, batch: AppliedBatch) -> Steps[None]:
         """Let the rest of the member know what was applied.  Clients that wait for it are answered next."""
+        if batch.conf_changes:
+            self._reconfigured_index = self._replica.node.last_index
+        self._rules_before = self._rules()
+        if self.is_busy:
+            self.delays_reads.set()
         yield from self._state.applied(batch)
         if batch.membership_changed or batch.alarms_changed:
             self._reactions.cluster_changed()

@@ -155,6 +155,10 @@ class Consensus:
 
     # Writes and reads.
 
+    @property
+    def reads(self) -> Reads:
+        return self._reads
+
     def propose(
         self,
         kind: CommandKind,
@@ -213,7 +217,7 @@ class Consensus:
             self._reactions.raise_level(COMMAND_LEVELS[kind], go_on)
 
     def linearizable(self, done: Callable[[KvError | None], None]) -> None:
-        """Call ``done(None)`` once everything committed before this call is applied here."""
+        """Call ``done(None)`` once this member has applied all that any member had applied before."""
         if self.is_stopping:
             done(RequestTimeoutError())
             return
@@ -235,9 +239,10 @@ class Consensus:
         self.propose(kind, payload, resolver(response), caller)
         return as_message(await response)
 
-    async def confirm_linearizable(self, *, needs_state: bool = True) -> None:
+    async def confirm_linearizable(self, *, needs_state: bool = True, may_be_early: bool = False) -> None:
         """``linearizable`` as a coroutine, for rare calls.  These work even while clients' reads are refused.
 
+        Unless it ``may_be_early``, it also waits for committed entries that no member has applied yet.
         Without ``needs_state``, it waits only until a quorum has confirmed the leader and its commit index.
 
         Raises:
@@ -246,7 +251,13 @@ class Consensus:
         if self.is_stopping:
             raise RequestTimeoutError
         confirmed: asyncio.Future[None] = self._loop.create_future()
-        self._reads.add(resolver(confirmed), self._loop.time(), is_urgent=True, needs_state=needs_state)
+        self._reads.add(
+            resolver(confirmed),
+            self._loop.time(),
+            is_urgent=True,
+            needs_state=needs_state,
+            may_be_early=may_be_early,
+        )
         self.wake()
         await confirmed
 

@@ -62,8 +62,8 @@ class Reads:
         self._confirmed: list[tuple[int, _Batch]] = []
         #: Reads that can be answered, the next one first.
         self.ready: deque[ReadDone] = deque()
-        #: Waiting reads that are answered before others.
-        self._urgent: set[ReadDone] = set()
+        #: Waiting reads that are answered before others, and whether ``answer_early`` may answer each.
+        self._urgent: dict[ReadDone, bool] = {}
         #: Those of them that wait only for their round.
         self._stateless: set[ReadDone] = set()
         self.leader_lost_s: float | None = None
@@ -74,14 +74,25 @@ class Reads:
         confirmed = sum(len(batch) for _, batch in self._confirmed)
         return len(self._arrived) + len(self._asked) + confirmed + len(self.ready)
 
-    def add(self, done: ReadDone, now_s: float, *, is_urgent: bool = False, needs_state: bool = True) -> None:
-        """Queue one read; ``done`` is called at once if too many are waiting."""
+    def add(
+        self,
+        done: ReadDone,
+        now_s: float,
+        *,
+        is_urgent: bool = False,
+        needs_state: bool = True,
+        may_be_early: bool = False,
+    ) -> None:
+        """Queue one read; ``done`` is called at once if too many are waiting.
+
+        Each read needs a ``done`` of its own.  One that is not urgent may always be early.
+        """
         excess = len(self._arrived) + len(self._asked) + len(self.ready) - self.LIMIT_COUNT
         if excess >= 0 and not (is_urgent and excess < self.RESERVE_COUNT):
             done(TooManyRequestsError())
             return
         if is_urgent:
-            self._urgent.add(done)
+            self._urgent[done] = may_be_early
         if not needs_state:
             self._stateless.add(done)
         self._arrived.append((now_s + self._timeout_s, done))
@@ -132,7 +143,7 @@ class Reads:
         for deadline_s, done in batch:
             if done in self._stateless:
                 self._stateless.remove(done)
-                self._urgent.discard(done)
+                self._urgent.pop(done, None)
                 tell(done, None, self._on_error)
             else:
                 others.append((deadline_s, done))
@@ -159,10 +170,22 @@ class Reads:
             for batch in ready:
                 for _, done in batch:
                     (first if done in urgent else self.ready).append(done)
-            urgent.difference_update(first)
             for done in first:
+                urgent.pop(done, None)
                 tell(done, None, self._on_error)
         self.release()
+
+    def held(self) -> _Batch:
+        """Return the reads that wait only for entries to be applied, and may be answered early."""
+        return [read for _, batch in self._confirmed for read in batch if self._urgent.get(read[1], True)]
+
+    def answer_early(self, held: _Batch) -> None:
+        """Answer those of ``held`` that still wait; see ``early_reads``."""
+        chosen = set(held)
+        early = [read for _, batch in self._confirmed for read in batch if read in chosen]
+        later = [(index, [read for read in batch if read not in chosen]) for index, batch in self._confirmed]
+        self._confirmed = [(0, early)] + [(index, batch) for index, batch in later if batch]
+        self.applied(0)
 
     def release(self) -> None:
         """Answer as many ready reads as one turn may."""
@@ -185,9 +208,9 @@ class Reads:
         confirmed = [(index, _split(batch, now_s, late)) for index, batch in self._confirmed]
         self._confirmed = [(index, batch) for index, batch in confirmed if batch]
         self.failed += len(late)
-        self._urgent.difference_update(late)
         self._stateless.difference_update(late)
         for done in late:
+            self._urgent.pop(done, None)
             tell(done, error(), self._on_error)
 
     def abandon(self) -> None:

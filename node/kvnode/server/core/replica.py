@@ -15,6 +15,7 @@ from kvnode.raft.raw_node import RawNode
 from kvnode.raft.ready import Persist, Role
 from kvnode.raft.types import Entry, Index, SnapshotMetadata
 from kvnode.server.core.effects import Apply, Effect, effects_of
+from kvnode.server.core.long_deletions import before_long_deletion
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.reads import Reads
 from kvnode.server.errors import NotLeaderError
@@ -268,7 +269,9 @@ class Requests:
             is_due = reads.confirmed(read.index, read.context) or is_due
         if effect.entries:
             while True:
-                batch = yield from self._replica.apply(effect.entries)
+                batch = yield from self._replica.apply(
+                    before_long_deletion(effect.entries, self._replica.applier)
+                )
                 yield from on_applied(batch)
                 if len(batch.results) <= FEW_RESULTS:
                     proposals.resolve(batch.results)
@@ -276,6 +279,7 @@ class Requests:
                     yield from self._resolve_in_steps(batch.results)
                 if batch.last_index >= effect.entries[-1].index:
                     break
+                reads.applied(batch.last_index)
                 yield None
             term = effect.entries[-1].term
             if term > self._applied_term:

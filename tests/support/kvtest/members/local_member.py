@@ -161,7 +161,7 @@ class LocalMember:
             raise results[0]
         return as_message(results[0])
 
-    async def confirm_linearizable(self) -> None:
+    async def confirm_linearizable(self, *, may_be_early: bool = False) -> None:
         waiter: asyncio.Future[KvError | None] = self._loop.create_future()
         self.linearizable(waiter.set_result)
         error = await waiter

@@ -231,7 +231,7 @@ class SimClients:
     def read_on(self, process: Process, answered: Callable[[KvError | None], None] | None = None) -> None:
         """Read one key or all keys, linearizably."""
         world = self._world
-        needed = world.history.acknowledged
+        needed, committed = world.history.acknowledged, process.node.commit_index
         keys = [world.chance.choice(KEYS)] if world.chance.random() < 0.8 else KEYS
         ops = [self.calls.begin(key, "read") for key in keys]
 
@@ -240,6 +240,8 @@ class SimClients:
                 error = FillingError()
             if error is None:
                 world.note("read", process.member_id, keys[0], needed)
+                if process.store.has_changes and process.applier.applied_index < committed:
+                    world.note("read during a command", process.member_id)
                 world.history.read(process.member_id, needed, process.applier, keys)
                 for key, op in zip(keys, ops, strict=True):
                     response = execute_range(process.store, rpc.RangeRequest(key=key))

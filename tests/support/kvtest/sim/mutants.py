@@ -593,6 +593,15 @@ MUTANTS = (
         "pass",
         "changing-users",
     ),
+    # Reads during long commands.
+    Mutant(
+        "early-read-behind-peer",
+        "reads from before a deletion that another member has finished",
+        "kvnode.server.core.early_reads:EarlyReads._may_be_ahead",
+        "_INDEX.unpack(answer)[0] > index",
+        "False",
+        "long-deletions",
+    ),
     # Following.
     Mutant(
         "read-behind-source",

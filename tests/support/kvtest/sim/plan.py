@@ -54,6 +54,8 @@ class SimPlan:
     failed_syncs: float = 0.0
     bit_flips: float = 0.0
     wiped_disks: float = 0.0
+    #: A deletion of several keys takes up to this much longer.
+    deletion_s: float = 0.0
     # Changes to the cluster.
     transfers: float = 0.1
     conf_changes: float = 0.0
@@ -147,6 +149,16 @@ PLANS = {
     ),
     "quotas": SimPlan(
         quota_changes=1.5, quota_writes=25.0, writes=20.0, crashes=0.5, repair_s=(0.01, 0.5), log_entries=30
+    ),
+    "long-deletions": SimPlan(
+        seconds=10.0,
+        deletion_s=0.8,
+        writes=25.0,
+        reads=60.0,
+        readers=1,
+        reader_changes=0.5,
+        conf_changes=0.2,
+        repair_s=(0.01, 0.3),
     ),
 }
 

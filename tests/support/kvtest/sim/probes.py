@@ -16,6 +16,7 @@ from kvnode.raft.quorum import majority
 from kvnode.raft.raw_node import RawNode
 from kvnode.raft.ready import Ready, Role
 from kvnode.raft.types import ConfState, Entry, MemberId, SnapshotMetadata
+from kvnode.server.core.long_deletions import is_long_deletion
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.replica import Replica
 from kvnode.server.errors import LeaderChangedError
@@ -149,7 +150,7 @@ class WatchedReplica(Replica):
 
     def apply(self, entries: tuple[Entry, ...]) -> Steps[AppliedBatch]:
         first = self.applied_index + 1
-        batch = yield from super().apply(entries)
+        batch = yield from self._slowed(super().apply(entries), entries)
         if batch.fault is not None:
             raise batch.fault  # a member would continue, but a simulation must fail
         process, world = self._process, self._world
@@ -179,6 +180,21 @@ class WatchedReplica(Replica):
         world.clients.check_leases(process)
         process.may_crash()
         return batch
+
+    def _slowed(self, steps: Steps[AppliedBatch], entries: tuple[Entry, ...]) -> Steps[AppliedBatch]:
+        """Make deletions take long, and a different time on each member."""
+        world = self._world
+        if world.plan.deletion_s and any(is_long_deletion(entry, self.applier) for entry in entries):
+            try:
+                yield next(steps)
+            except StopIteration as done:
+                batch: AppliedBatch = done.value
+                return batch
+            until_s = world.now_s + world.rng.uniform(0.3, 1) * world.plan.deletion_s
+            for _ in range(1000):  # no time passes if the member takes all steps at once
+                if world.now_s < until_s:
+                    yield lambda: None
+        return (yield from steps)
 
     def restored(self, metadata: SnapshotMetadata, applier: Applier) -> None:
         self._process.may_crash()

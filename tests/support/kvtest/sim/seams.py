@@ -28,6 +28,7 @@ from kvnode.raft import pacing
 from kvnode.raft.raw_node import RawNode
 from kvnode.read import txn
 from kvnode.server.cluster.ids import added_member_id, founding_member_ids
+from kvnode.server.core import long_deletions
 from kvnode.server.core.applying import Applying
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.proposals import Proposals
@@ -60,6 +61,7 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (applier, "LARGE_BATCH", 1),
     (txn, "ITEMS_PER_STEP", 1),
     (writes, "RECORDS_PER_STEP", 1),
+    (long_deletions, "MANY_KEYS", 2),
     (copying, "RECORDS_PER_STEP", 1),
     (filling, "_PIECE_BYTES", 1500),
     (stamp_store, "BLOCK_STAMPS", 3),

@@ -1,0 +1,72 @@
+"""Finds the entries that delete many keys, so that each of them can begin a batch.
+
+Members divide the log into batches differently.  One that held earlier writes in the deletion's batch would
+be behind the others until its end, and could answer no reads (see ``early_reads``).
+"""
+
+from typing import Final
+
+from kvnode.apply.applier import Applier
+from kvnode.apply.commands import (
+    AS_USER_KIND_OFFSET,
+    COMMAND_HEADER,
+    CommandKind,
+    decode_as_user,
+    decode_lease_ids,
+    parse,
+)
+from kvnode.apply.errors import MalformedCommandError
+from kvnode.pb.rpc_pb2 import DeleteRangeRequest, LeaseRevokeRequest
+from kvnode.raft.types import Entry, EntryKind
+from kvnode.read.ranges import stop_of
+
+__all__ = ["before_long_deletion", "is_long_deletion"]
+
+#: Deleting this many keys takes some milliseconds.  Not ``Final``, so that tests can have few.
+MANY_KEYS = 1000
+
+_HEADER_BYTES: Final[int] = COMMAND_HEADER.size
+_AS_USER: Final = int(CommandKind.AS_USER)
+#: Transactions are left out, because parsing each of them here would slow down all updates.
+_DELETING: Final = frozenset(
+    map(int, (CommandKind.DELETE_RANGE, CommandKind.LEASE_REVOKE, CommandKind.LEASE_REVOKE_MANY))
+)
+
+
+def before_long_deletion(entries: tuple[Entry, ...], applier: Applier) -> tuple[Entry, ...]:
+    """Cut ``entries`` before the first long deletion that follows an unapplied entry."""
+    for at in range(applier.applied_index + 2 - entries[0].index, len(entries)):
+        if at > 0 and is_long_deletion(entries[at], applier):
+            return entries[:at]
+    return entries
+
+
+def is_long_deletion(entry: Entry, applier: Applier) -> bool:
+    """Unlike ``decode_commands``, this copies only the payloads of deletions."""
+    at, data = 0, entry.data if entry.kind is EntryKind.NORMAL else b""
+    while at + _HEADER_BYTES < len(data):
+        kind, start = data[at], at + _HEADER_BYTES
+        length: int = COMMAND_HEADER.unpack_from(data, at)[2]
+        at = start + length
+        if at > len(data):
+            break
+        is_wrapped = kind == _AS_USER and length > AS_USER_KIND_OFFSET
+        inner = data[start + AS_USER_KIND_OFFSET] if is_wrapped else kind
+        if inner in _DELETING and _count_keys(kind, data[start:at], applier) >= MANY_KEYS:
+            return True
+    return False
+
+
+def _count_keys(kind: int, payload: bytes, applier: Applier) -> int:
+    try:
+        if kind == _AS_USER:
+            _, kind, payload = decode_as_user(payload)
+        if kind == CommandKind.DELETE_RANGE:
+            request = parse(DeleteRangeRequest, payload)
+            end = request.range_end
+            return applier.store.index.count(request.key, stop_of(end)) if end else 1
+        is_one = kind == CommandKind.LEASE_REVOKE
+        lease_ids = [parse(LeaseRevokeRequest, payload).ID] if is_one else list(decode_lease_ids(payload))
+    except MalformedCommandError:
+        return 0
+    return sum(len(lease.keys) for lease in map(applier.lessor.get, lease_ids) if lease is not None)
