@@ -140,14 +140,14 @@ class LongRanges:
             step = None
             # Not charged during its own step, because the transport charges a finished answer.
             self._charge(queue, reading, 0)
-            begun_s = time.perf_counter()
+            begun_s = time.thread_time()
             try:
                 step = self._step(queue, reading)
             except StopIteration:
                 self._remove(queue, reading)
             except Exception as error:  # the other readings must go on
                 self._remove(queue, reading, error)
-            cost_us = int((time.perf_counter() - begun_s) * 1e6)
+            cost_us = int((time.thread_time() - begun_s) * 1e6)
             self._gate.meter.count(reading.flow.client, reading.prefix, PART, cost_us)
             del reading
             if queue.current is None:

@@ -126,13 +126,13 @@ class RangeStreams:
         scheduler = this_scheduler()
         while True:
             await scheduler.pause()
-            begun_s = time.perf_counter()
+            begun_s = time.thread_time()
             try:
                 prefetch = next(steps)
             except StopIteration as done:
                 return cast(ResultT, done.value)
             finally:
-                meter(int((time.perf_counter() - begun_s) * 1e6))
+                meter(int((time.thread_time() - begun_s) * 1e6))
             if prefetch:
                 async with self._prefetching:
                     await asyncio.to_thread(prefetch)

@@ -130,9 +130,9 @@ class Read(Ticket):
             view = View(applier.store)
             return self._gate.encoded_header(view.revision) + encode_key(view, request.key, request)
         # A range is timed, because it may look at many more keys than it returns.
-        begun_s = time.perf_counter()
+        begun_s = time.thread_time()
         response = self._long_ranges.read(self._call, request, self._check)
-        self._scanned_us += int((time.perf_counter() - begun_s) * 1e6)
+        self._scanned_us += int((time.thread_time() - begun_s) * 1e6)
         return response
 
     def _check(self) -> None:

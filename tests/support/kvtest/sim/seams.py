@@ -129,7 +129,12 @@ def _replacements(world: "SimWorld") -> list[tuple[object, object]]:
         return EPOCH_S + world.now_s + running_process().clock_error_s
 
     return [
-        (time, SimpleNamespace(time=time_of_day_s, monotonic=now_s, perf_counter=world.cpu_s)),
+        (
+            time,
+            SimpleNamespace(
+                time=time_of_day_s, monotonic=now_s, perf_counter=world.cpu_s, thread_time=world.cpu_s
+            ),
+        ),
         (random, SimpleNamespace(SystemRandom=lambda: rng, random=rng.random, getrandbits=rng.getrandbits)),
         (secrets, SimpleNamespace(randbits=rng.getrandbits, choice=rng.choice)),
         (os, _but(os, urandom=rng.randbytes, fsync=sync, fdatasync=sync)),
