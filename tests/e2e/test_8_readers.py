@@ -4,6 +4,7 @@ After each step, every reader must serve every acknowledged write.
 """
 
 import base64
+import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -109,6 +110,23 @@ def test_a_readers_pod_volume_and_stateful_set_are_deleted(scene: Scene):
         eventually("it is back", lambda: scene.kubectl("get", "statefulset", "tended-reader"), 60)
     with scene.step("the readers' StatefulSet deleted", replaces=READERS):
         scene.kubectl("delete", "statefulset", "tended-reader")
+
+
+def test_the_plugin_shows_the_readers_load_and_the_specs_quota(scene: Scene, tmp_path):
+    config, kubernetes = tmp_path / "kubeconfig", scene.cluster.kubernetes
+    config.write_text(scene.kubectl("config", "view", "--minify", "--flatten"))
+    plugin = Plugin(tmp_path, config)
+
+    def shows(limits: list[int]) -> bool:
+        done = plugin.run("top", "-w", "json", "-c", "tended", "-n", kubernetes.namespace)
+        report = json.loads(done.text or "{}")
+        has_readers = done.code == 0 and set(READERS) <= {one["name"] for one in report["members"]}
+        return has_readers and [one["max_keys"] for one in report["quotas"]] == limits
+
+    kubernetes.patch("kvcluster", "tended", {"spec": {"quotas": [{"prefix": "", "maxKeys": 10**9}]}})
+    eventually("top shows the readers and the quota", lambda: shows([10**9]), 120)
+    kubernetes.patch("kvcluster", "tended", {"spec": {"quotas": None}})
+    eventually("the quota is gone", lambda: shows([]), 120)
 
 
 def test_the_plugin_replaces_a_reader(scene: Scene, tmp_path):
