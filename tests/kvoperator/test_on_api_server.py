@@ -236,12 +236,12 @@ class Operator:
 
 @contextmanager
 def operators(
-    api_server: ApiServer, directory: Path, *names: str, namespaces: str = NAMESPACE
+    api_server: ApiServer, directory: Path, *names: str, namespaces: str = NAMESPACE, lease: str = ""
 ) -> Iterator[list[Operator]]:
-    """Run operators that share a new Lease."""
+    """Run operators that share a Lease, by default a new one."""
     started: list[Operator] = []
     api_server.request("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE}})
-    lease = unique("operators")
+    lease = lease or unique("operators")
     try:
         for name in names:
             started.append(Operator(api_server, name, directory, namespaces, lease))
@@ -302,7 +302,7 @@ def test_a_new_cluster_gets_its_objects_once(api_server: ApiServer, tmp_path: Pa
         settled = wait_for("no more writes", lambda: _stable(versions, 3.0))
         restarted = operator.stop()
         assert restarted == 0
-        with operators(api_server, tmp_path, "two") as (successor,):
+        with operators(api_server, tmp_path, "two", lease=operator.lease) as (successor,):
             wait_for("leading", successor.is_leading)
             wait_for("a pass", lambda: 'outcome="done"' in successor.get("/metrics"))
             assert _stable(versions, 3.0) == settled

@@ -56,7 +56,7 @@ async def test_no_rule_is_broken_and_the_cluster_settles(seed: int) -> None:
 
 
 @pytest.mark.parametrize("policy", [True, False], ids=["with a NetworkPolicy", "without"])
-async def test_an_idle_cluster_costs_the_api_server_only_two_reads_in_five_minutes(policy: bool) -> None:
+async def test_an_idle_cluster_costs_the_api_server_three_requests_in_five_minutes(policy: bool) -> None:
     world = World(1, replicas=3, spec={"networkPolicy": {"enabled": policy}})
     await world.settle()
     for _ in range(3):
@@ -67,7 +67,8 @@ async def test_an_idle_cluster_costs_the_api_server_only_two_reads_in_five_minut
     for _ in range(20):
         world.now_s += 15
         await world.operator_pass()
-    assert requests == ["get secrets"] * 2  # the peers' authority and certificate, which are not watched
+    # The peers' authority and certificate, which are not watched, and a new checkTime.
+    assert sorted(requests) == ["get secrets", "get secrets", "patchstatus kvclusters"]
 
 
 async def test_a_new_cluster_costs_the_api_server_few_reads() -> None:
