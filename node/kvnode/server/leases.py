@@ -74,6 +74,8 @@ class Leases:
         self._renewals: list[tuple[int, Renewed]] = []
         #: Keeps the tasks alive, because the loop holds only weak references to them.
         self._tasks: set[asyncio.Task[None]] = set()
+        #: Only one entry with expired leases is under way, or clients' writes would wait behind them all.
+        self._is_revoking = False
         calls.serve("lease_renew", self._answer_renewals)
         calls.serve("lease_time_to_live", self._answer_time_to_live)
 
@@ -195,13 +197,17 @@ class Leases:
             pause_s = CHECK_S
             if not self._consensus.node.is_leader:
                 continue
+            if self._is_revoking:
+                pause_s = PAUSE_S
+                continue
             lessor, now_s = self._state.applier.lessor, self._loop.time()
             expired = lessor.expired(now_s, REVOKE_BATCH, limit_keys=REVOKE_KEYS)
             if expired:
+                self._is_revoking = True
                 # In this term only: if another member leads by now, it has restarted the leases' clocks, and
                 # this entry must not be committed.
                 self._consensus.propose_as_leader(
-                    CommandKind.LEASE_REVOKE_MANY, encode_lease_ids(expired), lambda _: None
+                    CommandKind.LEASE_REVOKE_MANY, encode_lease_ids(expired), self._revoked
                 )
                 self._stats.lease_expired += len(expired)
                 if (lessor.next_expiry_s() or math.inf) <= now_s:
@@ -212,6 +218,9 @@ class Leases:
                     await self._checkpoint(due)
                 except KvError as error:
                     log.info("could not save the remaining time of %d leases: %s", len(due), error)
+
+    def _revoked(self, result: object) -> None:
+        self._is_revoking = False
 
     async def save_remaining_times(self) -> None:
         """Tell the next leader how much time each lease has left, if that can be done quickly."""
