@@ -168,7 +168,7 @@ bench: ## compare the speed with etcd's, at small sizes; BENCH=full: up to 1,000
 	$(MAKE) -j1 --keep-going bench-rows bench-cores bench-neighbours bench-readers bench-growth bench-backups bench-files
 
 TLS ?= also
-ROUNDS ?= $(if $(filter full,$(BENCH)),3,1)
+ROUNDS ?= 5
 bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put'
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)'
 

@@ -13,6 +13,7 @@ It needs the programs of ``tests/kube/kube build``. All traffic stays on 127.0.0
 """
 
 import argparse
+import asyncio
 import contextlib
 import re
 import statistics
@@ -21,9 +22,11 @@ from collections import defaultdict
 from pathlib import Path
 
 import etcd_benchmark
+from kvclient.aio import Client
 from servers import SERVERS, Cluster, command_of, running_cluster
 from vs_etcd import let_the_first_lead, say, wait_for_write
 
+WITH_QUOTAS = "with 1,000 quotas"
 _KEYS = "--key-size=8 --val-size=256 --key-space-size=100000"
 #: The arguments of etcd's benchmark, and the number of requests in a round.
 ROWS = {
@@ -39,6 +42,15 @@ def cost_us(cluster: Cluster, arguments: str, total: int) -> tuple[float, float]
     all_s, main_s = cluster.cpu_s(), cluster.main_thread_cpu_s()
     etcd_benchmark.run(cluster.only(0), f"--conns=10 --clients=100 {arguments} --total={total}")
     return (cluster.cpu_s() - all_s) * 1e6 / total, (cluster.main_thread_cpu_s() - main_s) * 1e6 / total
+
+
+async def set_quotas(cluster: Cluster) -> None:
+    """Set 1,000 quotas. The benchmark's keys are varints, so nearly each falls under one or two of them."""
+    short = [bytes([first]) for first in range(128, 256, 2)]
+    long = [first + bytes([second]) for second in range(128, 256) for first in short]
+    async with Client(cluster.endpoints[0]) as client:
+        for prefix in (short + long)[:1000]:
+            await client.quotas.set(prefix, max_keys=10**9, max_bytes=10**12)
 
 
 def markdown(costs: dict[str, dict[str, list[tuple[float, float]]]]) -> str:
@@ -72,7 +84,8 @@ def main() -> None:
     )
     parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
     given = parser.parse_args()
-    commands = SERVERS | {str(checkout): command_of(checkout) for checkout in given.checkout}
+    commands = SERVERS | {WITH_QUOTAS: SERVERS["ours"]}
+    commands |= {str(checkout): command_of(checkout) for checkout in given.checkout}
     rows = {name: row for name, row in ROWS.items() if re.search(given.rows, name)}
     if not rows:
         parser.error(f"--rows matches none of: {', '.join(ROWS)}")
@@ -87,6 +100,7 @@ def main() -> None:
         }
         for cluster in clusters.values():
             wait_for_write(cluster)
+        asyncio.run(set_quotas(clusters[WITH_QUOTAS]))
         for name, (arguments, total) in rows.items():
             for _ in range(given.rounds):
                 for server, cluster in clusters.items():

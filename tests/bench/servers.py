@@ -21,6 +21,7 @@ __all__ = ["PROGRAMS", "SERVERS", "Cluster", "MemberEndedError", "command_of", "
 PROGRAMS = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "bin"
 _FLAGS = "--log-level error --quota-backend-bytes 68719476736"
 SERVERS = {"etcd": f"{PROGRAMS}/etcd {_FLAGS}", "ours": f"{sys.executable} -m kvnode {_FLAGS}"}
+ETCD_37 = f"{PROGRAMS}/etcd37 {_FLAGS}"
 
 
 def command_of(checkout: Path) -> str:

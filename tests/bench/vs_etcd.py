@@ -1,11 +1,11 @@
-"""Compares the speed of kvnode and etcd with etcd's own benchmark.
+"""Compares the speed of kvnode and etcd 3.7 with etcd's own benchmark.
 
     python tests/bench/vs_etcd.py [--rounds N] [--members N] [--tls no|also|only] [--rows REGEX]
 
 In each round, all rows run first on a new cluster of etcd and then on a new cluster of kvnode. The leader is
 always the member to which a single client connects. It prints the medians of all rounds: the requests per
-second of both, their ratio, the ratio of the 99th percentiles, the memory, and the time from the start to the
-first write.
+second of both, their ratio with its range over the rounds, the ratio of the 99th percentiles, the memory, and
+the time from the start to the first write.
 
 Puts and ranges run a second time over TLS, with certificates of clients and members (ECDSA P-256). The tables
 are also written to vs_etcd.json and, in the format of docs/benchmarks.md, to vs_etcd.md.
@@ -27,9 +27,10 @@ from pathlib import Path
 from typing import Any
 
 import etcd_benchmark
-from servers import PROGRAMS, SERVERS, Cluster, MemberEndedError, running_cluster
+from servers import ETCD_37, PROGRAMS, SERVERS, Cluster, MemberEndedError, running_cluster
 
 START_TIMEOUT_S = 60
+COMMANDS = SERVERS | {"etcd": ETCD_37}
 
 _PUT = "put --key-size=8 --val-size=256 --key-space-size=100000"
 _TXN_PUT = "txn-put --key-size=8 --val-size=256 --txn-ops=4 --key-space-size=100000"
@@ -136,7 +137,7 @@ def run_round(part: Part, server: str, members: int) -> None:
     results = part.results[server]
     with tempfile.TemporaryDirectory(prefix="kvcluster-bench-", dir="/var/tmp") as directory:
         started_s = time.monotonic()
-        with running_cluster(SERVERS[server], members, Path(directory), is_tls=part.is_tls) as cluster:
+        with running_cluster(COMMANDS[server], members, Path(directory), is_tls=part.is_tls) as cluster:
             try:
                 wait_for_write(cluster)
             except MemberEndedError as error:
@@ -163,7 +164,7 @@ def report(part: Part) -> list[dict[str, object]]:
     """Print a part's table and return it."""
     etcd, ours = part.results["etcd"], part.results["ours"]
     table: list[dict[str, object]] = []
-    print(f"{part.title:34}{'etcd':>10}{'ours':>10}{'times as good':>15}{'p99':>8}")
+    print(f"{part.title:34}{'etcd':>10}{'ours':>10}{'times as good':>15}{'p99':>8}  range")
     for name in part.rows:
         failure = ours.failures.get(name) or etcd.failures.get(name)
         if failure:
@@ -173,7 +174,9 @@ def report(part: Part) -> list[dict[str, object]]:
         rates = [statistics.median(one.rate for one in side.rows[name]) for side in (etcd, ours)]
         p99s = [statistics.median(one.p99_s for one in side.rows[name]) for side in (etcd, ours)]
         ratio, p99_ratio = rates[1] / rates[0], p99s[0] / p99s[1] if p99s[1] else float("nan")
-        print(f"{name + ', 1/s':34}{rates[0]:10.0f}{rates[1]:10.0f}{ratio:15.2f}{p99_ratio:8.2f}")
+        ratios = [own.rate / other.rate for own, other in zip(ours.rows[name], etcd.rows[name], strict=True)]
+        span = f"{min(ratios):.2f} to {max(ratios):.2f}"
+        print(f"{name + ', 1/s':34}{rates[0]:10.0f}{rates[1]:10.0f}{ratio:15.2f}{p99_ratio:8.2f}  {span}")
         table.append(
             {
                 "row": name,
@@ -181,6 +184,7 @@ def report(part: Part) -> list[dict[str, object]]:
                 "etcd_per_s": rates[0],
                 "ours_per_s": rates[1],
                 "ratio": ratio,
+                "range": span,
                 "p99_ratio": p99_ratio,
             }
         )
@@ -203,14 +207,16 @@ def report(part: Part) -> list[dict[str, object]]:
 
 def markdown(table: list[dict[str, Any]]) -> str:
     """Return the tables of all parts as docs/benchmarks.md shows them."""
-    lines = ["| | etcd/s | kvcluster/s | ratio | ratio of p99 |", "|---|---|---|---|---|"]
+    lines = ["| | etcd/s | kvcluster/s | ratio (range) | ratio of p99 |", "|---|---|---|---|---|"]
     for row in table:
         name = f"{row['row']}{', over TLS' if row['is_tls'] else ''}"
         if "failed" in row:
             lines.append(f"| {name} | failed: {row['failed']} | | | |")
         elif "p99_ratio" in row:
             rates = f"{row['etcd_per_s']:,.0f} | {row['ours_per_s']:,.0f}"
-            lines.append(f"| {name} | {rates} | {row['ratio']:.2f} | {row['p99_ratio']:.2f} |")
+            lines.append(
+                f"| {name} | {rates} | {row['ratio']:.2f} ({row['range']}) | {row['p99_ratio']:.2f} |"
+            )
         else:
             lines.append(f"| {name} | {row['etcd']:.1f} | {row['ours']:.1f} | {row['ratio']:.2f} | |")
     return "\n".join(lines) + "\n"
@@ -225,7 +231,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--members", type=int, default=3)
     parser.add_argument("--rows", default="", help="only rows whose name matches this regular expression")
     parser.add_argument(
