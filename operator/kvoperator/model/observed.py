@@ -145,6 +145,8 @@ class ObservedPod:
     @property
     def has_failed(self) -> bool:
         """Whether the member doesn't run because it or an init container has ended with an error."""
+        if self.is_terminating:
+            return False  # the kubelet reports the containers that it kills as failed
         has_exited = self.last_exit is not None and self.last_exit.code != 0
         return self.cause is Cause.INIT_FAILED or (has_exited and not self.is_running)
 

@@ -10,6 +10,7 @@ from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.model import names
 from kvoperator.model.causes import Cause
 from kvoperator.model.conditions import Condition
+from kvoperator.model.observed import ObservedPod
 from kvtest.operator.mistakes import annotate, lose_node, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
 
@@ -109,6 +110,12 @@ async def test_a_policy_that_refuses_pods(name: str) -> None:
 )
 def test_names_and_logs_do_not_change_the_cause(status: dict[str, object], cause: Cause | None) -> None:
     assert PodState({"status": status}, names.CONTAINER).explain()[0] is cause
+
+
+def test_a_pod_that_is_being_stopped_has_not_failed() -> None:
+    pod = ObservedPod(name="demo-0", uid="1", ordinal=0, phase="Pending", cause=Cause.INIT_FAILED)
+    assert pod.has_failed
+    assert not replace(pod, is_terminating=True).has_failed
 
 
 async def test_a_snapshot_that_does_not_exist() -> None:
