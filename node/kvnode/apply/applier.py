@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from google.protobuf.message import Message
 
-from kvnode.apply.auth_commands import CHANGING_USERS, AuthCommands, AuthEvent
+from kvnode.apply.auth_commands import CHANGING_USERS, REVOKING_ACCESS, AuthCommands, AuthEvent
 from kvnode.apply.checks import (
     UNLIMITED_OPS,
     check_delete_range,
@@ -650,7 +650,8 @@ class Applier:
             return LevelTooLowError()
         if kind not in CHANGING_USERS and kind not in CHANGING_QUOTAS:
             return handler(payload, wants_answer)
-        if self._cluster.is_following_or_fenced:
+        is_exempt = kind in REVOKING_ACCESS and self.following.writer_is_fenced
+        if self._cluster.is_following_or_fenced and not is_exempt:
             return self.following.refusal()
         auth_revision, was_enabled = self.auth.revision, self.auth.is_enabled
         result = handler(payload, wants_answer)

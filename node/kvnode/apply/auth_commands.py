@@ -28,7 +28,15 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.status import KvError
 from kvnode.storage.engine import WriteBatch
 
-__all__ = ["CHANGING_USERS", "AuthCommands", "AuthDisabled", "AuthEvent", "TokenAssigned", "UserInvalidated"]
+__all__ = [
+    "CHANGING_USERS",
+    "REVOKING_ACCESS",
+    "AuthCommands",
+    "AuthDisabled",
+    "AuthEvent",
+    "TokenAssigned",
+    "UserInvalidated",
+]
 
 _Result: TypeAlias = Message | Written | KvError | None
 _Handler: TypeAlias = Callable[[bytes, bool], _Result]
@@ -36,6 +44,15 @@ _Handler: TypeAlias = Callable[[bytes, bool], _Result]
 #: The kinds of commands that change users and roles, or turn auth on or off.
 CHANGING_USERS: Final = frozenset(
     kind for kind in CommandKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_"))
+)
+#: Those that only take access away.  A fenced cluster accepts them, because its data can still be read.
+REVOKING_ACCESS: Final = frozenset(
+    (
+        CommandKind.USER_DELETE,
+        CommandKind.USER_REVOKE_ROLE,
+        CommandKind.ROLE_DELETE,
+        CommandKind.ROLE_REVOKE_PERMISSION,
+    )
 )
 
 

@@ -132,6 +132,11 @@ class Following:
         """The phase, including the changes of the open batch."""
         return self._state.phase
 
+    @property
+    def writer_is_fenced(self) -> bool:
+        """Whether a switch has stopped this cluster, including the changes of the open batch."""
+        return self._state.fenced_by != 0
+
     def refusal(self) -> ApplyError:
         """Return the error for a change that only FOLLOW commands may make at present."""
         if not self._state.fenced_by:

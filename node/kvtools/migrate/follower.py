@@ -82,6 +82,7 @@ class Follower:
         self._steps: Steps | None = None
         self._replaces_at = replaces_at
         self._proof: Proof | None = None
+        self._switch: Switch | None = None
         self._raised: set[int] = set()
         #: Whether something else has stopped the source, whose revision then says nothing about the lag.
         self._is_source_stopped = False
@@ -98,6 +99,8 @@ class Follower:
             await until_one_fails(self._attempts(), self._relays.run(), self._report())
         except SwitchedError as switched:
             self._passing.is_fencing = False
+            if self._switch is not None:
+                await self._switch.warn_of_missed_users(self._source)
             return switched.state
         finally:
             if self._passing.is_fencing:
@@ -275,7 +278,8 @@ class Follower:
             if state.fence_id not in (0, state.switch_id):
                 await lift_fence(source, steps, state.fence_id, self._raised)
             elif state.switch_id:
-                await Switch(source, steps, feed, self._passing, self._max_pause_s, self._raised).run(state)
+                self._switch = Switch(source, steps, feed, self._passing, self._max_pause_s, self._raised)
+                await self._switch.run(state)
             else:
                 await asyncio.sleep(_LOOK_S)
 

@@ -45,6 +45,19 @@ class Switch:
     ) -> None:
         self._source, self._steps, self._feed, self._passing = source, steps, feed, passing
         self._max_pause_s, self._raised = max_pause_s, set() if raised is None else raised
+        #: The source's, at the last look before the promotion.
+        self._auth_revision = 0
+
+    async def warn_of_missed_users(self, source: Client) -> None:
+        """After the promotion.  No fence stops the removal of a user, which may follow the last look."""
+        try:
+            async with asyncio.timeout(self._max_pause_s):
+                if self._auth_revision and await auth_revision_of(source) != self._auth_revision:
+                    log.warning(
+                        "users or roles were changed at the source as the switch ended; repeat that here"
+                    )
+        except (KvClientError, TimeoutError):
+            log.warning("it is unknown whether users were changed at the source as the switch ended")
 
     async def run(self, state: FollowState) -> None:
         """Return if the switch was refused; `lift_fence` comes next.  Otherwise raise `SwitchedError`."""
@@ -92,8 +105,9 @@ class Switch:
                 if compares_again and await compare(source, steps.target, feed) is None:
                     raise FollowError("the hashes can't be compared, because the compaction marks differ")
                 await fence.confirm(revision)
-                if await auth_revision_of(source) != auth_revision:  # an alarm doesn't prevent that
+                if await auth_revision_of(source) != auth_revision:  # a fence doesn't prevent that
                     raise FollowError("users or roles were changed at the source during the switch")
+            self._auth_revision = auth_revision
             pause_ms = round((loop.time() - paused_s) * 1000)
             await steps.send(
                 FollowRequest(

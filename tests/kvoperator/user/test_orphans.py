@@ -3,11 +3,13 @@
 import asyncio
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from kvoperator.clients.kube import CLUSTERS, EVENTS, PODS, SECRETS, SERVICES, USERS, has_labels
 from kvoperator.model import auth
 from kvoperator.model.names import FINALIZER
+from kvoperator.model.observed import MemberStatus
 from kvtest.operator.accounts import add_user, read_secret, unmet_promise, user_condition
 from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import settled, the_cluster, turns
@@ -145,6 +147,28 @@ async def test_a_user_stays_until_its_new_cluster_is_promoted_and_no_longer(worl
         await world.kube.patch(CLUSTERS, NAMESPACE, standby["metadata"]["name"], status, subresource="status")
         await turns(world, 2)
     assert "shop" not in world.accounts.roles
+
+
+async def test_a_fenced_cluster_removes_a_deleted_user_at_once_and_a_moved_one_later(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvtest.operator.world.MemberStatus", partial(MemberStatus, is_fenced=True))
+    world.kube.put(CLUSTERS, {**the_cluster(world), "metadata": {"name": "standby", "namespace": NAMESPACE}})
+    status = {"status": {"clusterID": "1", "members": None, "follow": {"phase": "Promoted"}}}
+    await world.kube.patch(CLUSTERS, NAMESPACE, "standby", status, subresource="status")
+    name_cluster(world, "standby")
+    add_account(world, "gone", "kvuser:gone")
+    await turns(world, 3, seconds=60)
+    assert set(world.accounts.roles) == {"root", "shop"}
+    assert (world.condition("Ready")["reason"], is_reachable(world)) == ("Switched", True)
+    world.restart_operator()
+    await turns(world, 4, seconds=60)
+    assert set(world.accounts.roles) == {"root"}
+
+    monkeypatch.undo()  # the way back
+    name_cluster(world, "demo")
+    await turns(world, 2)
+    assert world.accounts.accepts("shop", read_secret(world, "shop")["password"])
 
 
 async def test_a_promoted_standby_has_only_the_users_whose_kvusers_name_it(world: World) -> None:

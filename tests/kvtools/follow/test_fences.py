@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
-from kvclient.errors import KvClientError
+from kvclient.errors import AuthenticationFailedError, KvClientError
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvclient.methods import ALARM
+from kvclient.tokens import Credentials
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.rpc_pb2 import AlarmMember, AlarmRequest, AlarmType
 from kvtest.following import FollowerProcess, caught_up, eventually, following, kvctl, last_steps
@@ -18,6 +19,8 @@ from kvtest.grpc_proxies import etcd_proxy
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtools.migrate.fence import Fence
+from kvtools.migrate.proof import check_finished_move
+from kvtools.migrate.steps import Steps
 from kvtools.migrate.stragglers import find_stragglers, renewal_period_s
 
 Start = Callable[..., ClusterProcesses]
@@ -246,10 +249,61 @@ async def test_a_switch_names_what_clients_still_do_at_the_source(
     await eventually(is_noticed, "the switch names the lease")
 
 
-async def test_a_change_of_users_behind_the_alarm_undoes_the_switch(
-    start: Start, connect: Connect, monkeypatch: pytest.MonkeyPatch
+async def test_a_fenced_kvcluster_takes_access_away_and_gives_none(start: Start, connect: Connect) -> None:
+    old, target = start(bcrypt_cost="4"), connect(start())
+    auth = (source := connect(old)).auth
+    for name in ("root", "shop"):
+        await auth.add_role(name)
+        await auth.add_user(name, "secret")
+        await auth.grant_role(name, name)
+    async with following(source, target):
+        with pytest.raises(KvClientError, match="follows another one"):
+            await target.auth.delete_user("shop")
+        state = await control.switch(target)
+    await auth.revoke_role("shop", "shop")
+    for call in (auth.grant_role("shop", "shop"), auth.add_user("new", None), auth.disable()):
+        with pytest.raises(KvClientError, match="was switched to"):
+            await call
+    await auth.delete_role("shop")
+    await check_finished_move(source, state)
+    await Fence(source, state.fence_id).lift()
+    await auth.grant_role("shop", "root")
+    await auth.enable()
+    root, shop = (
+        Client(old.endpoints, timeout_s=60, credentials=Credentials(name, "secret"))
+        for name in ("root", "shop")
+    )
+    async with root, shop:
+        await shop.put("key", "1")
+        await Fence(root, 7).put_up("elsewhere")
+        await root.auth.delete_user("shop")
+        with pytest.raises(AuthenticationFailedError):
+            await shop.range("key")
+
+
+async def test_the_follower_reports_a_removal_just_before_the_promotion(
+    start: Start, connect: Connect, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    source, target, confirm = connect(start("etcd")), connect(start()), Fence.confirm
+    source, target, send = connect(start()), connect(start()), Steps.send
+
+    async def send_late(steps: Steps, request: FollowRequest) -> object:
+        if request.step == FollowRequest.PROMOTE:
+            await source.auth.delete_user("dismissed")
+        return await send(steps, request)
+
+    await source.auth.add_user("dismissed", None)
+    monkeypatch.setattr(Steps, "send", send_late)
+    async with following(source, target) as follower:
+        await control.switch(target)
+        await follower
+    assert "repeat that here" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["etcd", "kvnode"])
+async def test_a_change_of_users_behind_the_fence_undoes_the_switch(
+    start: Start, connect: Connect, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    source, target, confirm = connect(start(kind)), connect(start()), Fence.confirm
 
     async def confirm_late(fence: Fence, revision: int) -> None:
         await source.auth.delete_user("dismissed")

@@ -5,7 +5,7 @@ asleep, restored or copied from another cluster.
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
@@ -16,6 +16,7 @@ from kvoperator.model import auth
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, condition
 from kvoperator.model.follow import is_following
 from kvoperator.model.observed import ChildKind
+from kvoperator.model.status import from_timestamp
 from kvoperator.model.users import Identity, UsersCondition, UsersReason, identity_of_role
 
 __all__ = ["RemoveAccounts", "plan_absent", "plan_removal", "plan_unchecked", "plan_users"]
@@ -24,6 +25,8 @@ _ALL_MATCH: Final = "each user that the operator has made has its KVUser"
 _RETRY_S: Final = 2.0
 _OPEN_S: Final = 0.1
 """The pass after the check opens the Service."""
+_MOVE_S: Final = 300
+"""After a switch, clients use the old cluster until their pods see the new Secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,18 +57,30 @@ def plan_users(
     orphans = tuple(one for one in accounts if one not in kvusers)
     if is_following(context.spec.follow, observed.status):
         return Proposal(conditions=_of_standby(context, orphans, kvusers) if accounts else ())
-    if orphans and any(one.is_fenced for one in observed.statuses.values()):
-        message = (
-            "a standby has taken over, so no user can be removed here. These can read the old data until you "
-            f"delete or hibernate this cluster: {_names(orphans)}"
-        )
-        return Proposal(conditions=_conditions(context, UsersReason.ORPHANED, message))
+    moved = {replace(one, cluster=observed.name) for one in kvusers}.intersection(orphans)
+    left_s = _time_to_move_s(context)
+    if due := tuple(one for one in orphans if one not in moved or left_s <= 0):
+        return _remove(context, due, has_moved=not moved.isdisjoint(due))
     if orphans:
-        return _remove(context, orphans)
+        message = f"these users have moved, and keep their access for {_MOVE_S} s: {_names(orphans)}"
+        return Proposal(
+            conditions=_conditions(context, UsersReason.ORPHANED, message), requeue_after_s=left_s
+        )
     return Proposal(
         conditions=_conditions(context, UsersReason.MATCH, _ALL_MATCH) if accounts else (),
         requeue_after_s=_OPEN_S if awaits_users(observed) else inf,
     )
+
+
+def _time_to_move_s(context: Context) -> float:
+    """How much longer the users that have moved may log in. Only a fence keeps them from writing."""
+    observed = context.observed
+    if awaits_users(observed) or not any(one.is_fenced for one in observed.statuses.values()):
+        return 0
+    for one in observed.status.conditions:
+        if (one.type, one.status) == (UsersCondition.MATCH, "False"):
+            return from_timestamp(one.last_transition) + _MOVE_S - context.now_s
+    return _MOVE_S
 
 
 def _of_standby(
@@ -92,13 +107,14 @@ def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[
     return [*map(auth.DeleteUser, own), auth.DeleteRole(role)]
 
 
-def _remove(context: Context, orphans: tuple[Identity, ...]) -> Proposal[RemoveAccounts]:
+def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool) -> Proposal[RemoveAccounts]:
     before = context.observed.status.conditions
     change = Change(
         action=RemoveAccounts(orphans),
         subject="accounts",
         description=f"removing the users {_names(orphans)}",
-        needs_second_look=False,  # the lane itself lists the KVUsers again
+        # The lane itself lists the KVUsers again, but the members may have answered just before a fence.
+        needs_second_look=has_moved,
         # A cluster that wakes or is restored becomes Ready only afterwards.
         is_routine=any((one.type, one.status) == (ConditionType.READY, "True") for one in before),
     )
