@@ -71,7 +71,7 @@ def _etcdctl(
                 line, f"{name!r} is not as in `etcdctl get -w json`, and only that may be nested"
             )
     for field, line, value in totals:
-        if value != (b"%d" % count if field == b"count" else b"false"):
+        if value.removesuffix(b".0") != (b"%d" % count if field == b"count" else b"false"):
             raise BadFileError(
                 line,
                 f'"{field.decode()}" shows that these {count} keys are not the whole range, as after --limit.'
@@ -103,7 +103,7 @@ def _entry(
     for name in sorted(record.keys() - _REVISIONS - {"key", "value"}):
         if name not in _METADATA:
             raise BadFileError(line, f"unknown field {name!r}")
-        if record[name] not in ("0", "", "default", None) and not ignores_metadata:
+        if record[name] not in ("0", "0.0", "", "default", None) and not ignores_metadata:
             problem = f"{to_string(key)!r} would lose its {name}. To allow that, add --ignore-metadata"
             raise BadFileError(line, problem)
     return key, line, from_base64(value or "", line)

@@ -1,5 +1,6 @@
 """Reads a flat YAML mapping from the parser's events, so that no scalar becomes a number or a boolean."""
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -12,6 +13,8 @@ __all__ = ["read_yaml"]
 
 _LOADER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _TAG: Final = "tag:yaml.org,2002:"
+#: The parser takes the last three for line breaks, and would change a value that has one.
+_FORBIDDEN: Final = re.compile(Reader.NON_PRINTABLE.pattern + r"|[\x85\u2028\u2029]")
 
 
 def read_yaml(pieces: Iterator[str]) -> Iterator[Entry]:
@@ -43,7 +46,7 @@ class _Input:
 
     def read(self, _size: int = -1, /) -> str:
         piece = next(self._pieces, "")
-        found = Reader.NON_PRINTABLE.search(piece)
+        found = _FORBIDDEN.search(piece)
         self._line += piece.count("\n", 0, found.start() if found else None)
         if found:
             raise BadFileError(self._line, f"YAML allows {found[0]!r} only as an escape in double quotes")

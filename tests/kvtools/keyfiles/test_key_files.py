@@ -87,9 +87,12 @@ def test_yaml_is_written_for_people() -> None:
             b'{"count": 1.10, "header": true, "e": -1E+400}',
             {b"count": b"1.10", b"header": b"true", b"e": b"-1E+400"},
         ),
-        (b'{"count":2,"kvs":[{"key":"YQ=="},{"key":"/w==","value":"Yg=="}]}', {b"a": b"", b"\xff": b"b"}),
+        (b'{"count":2.0,"kvs":[{"key":"YQ=="},{"key":"/w==","value":"Yg=="}]}', {b"a": b"", b"\xff": b"b"}),
         (b'{"header":{"revision":1}}', {}),
-        (b'[\n\t{"key":"a/","flags":0,"value":""},{"key":"a","value":"/w=="}]', {b"a/": b"", b"a": b"\xff"}),
+        (
+            b'[\n\t{"key":"a/","flags":0,"value":""},{"key":"a","flags":0.0,"value":"/w=="}]',
+            {b"a/": b"", b"a": b"\xff"},
+        ),
     ],
 )
 def test_values_stay_as_they_were_typed(data: bytes, pairs: dict[bytes, bytes]) -> None:
@@ -105,6 +108,7 @@ def test_values_stay_as_they_were_typed(data: bytes, pairs: dict[bytes, bytes]) 
         (b"a: 1\nb: 2\nc: 3\na: 4", "4: the key 'a' is already on line 1"),
         (b"a: 1\nb: caf\xe9\n", "2: this is not valid UTF-8"),
         (b"a: 1\nb: \x1a", "2: YAML allows"),
+        ("a: one\x85  two".encode(), "1: YAML allows"),
         (b"a: 1\nb: #fff", "2: the value is missing"),
         (b"a: 1\nb: !x y", "2: anchors"),
         (b"a: 1\nb: &x y", "2: anchors"),
