@@ -44,6 +44,7 @@ nav:
       - Write an application: docs/guides/applications.md
       - Test with a real cluster: docs/guides/local-cluster.md
       - Read the past: docs/guides/history.md
+      - Keys as files: docs/guides/files.md
       - Load and quotas: docs/guides/load-and-quotas.md
       - The console: docs/guides/console.md
       - Run members without Kubernetes: docs/guides/run-members.md
