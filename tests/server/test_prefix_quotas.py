@@ -47,7 +47,6 @@ async def test_a_rule_counts_existing_keys_and_survives_a_kill(tmp_path: Path) -
 async def test_a_user_is_held_to_its_rate_and_sees_only_its_own_usage(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
         for command in (
-            "quota set */ --max-keys=4 --max-bytes-per-second=1",
             "put hidden/1 v",
             "user add root:pw",
             "user add app:pw",
@@ -57,12 +56,16 @@ async def test_a_user_is_held_to_its_rate_and_sees_only_its_own_usage(tmp_path: 
             "auth enable",
         ):
             assert (await asyncio.to_thread(call_kvctl, cluster.endpoints, *command.split())).code == 0
+        async with Client(cluster.endpoints, credentials=Credentials("root", "pw"), timeout_s=60) as root:
+            await root.quotas.set("*/", max_keys=4, max_bytes_per_second=1, owner="KVUser other")
+            assert (await root.quotas.usage()).usages[0].rule.owner == "KVUser other"
         async with Client(cluster.endpoints, credentials=Credentials("app", "pw"), timeout_s=60) as client:
             await client.put("app/1", bytes(10_000))
             with pytest.raises(QuotaExceededError, match="1 bytes per second") as refused:
                 await client.put("app/2", "v")
             assert refused.value.retry_s > 9000
             assert await usage(client) == {b"app/": (1, 10_005)}
+            assert not (await client.quotas.usage()).usages[0].rule.owner
             assert (await client.delete("app/1")).deleted
         wait_for_metric(cluster, 'kvnode_prefix_quota_used_ratio{mode="enforce"} 0.25')
         assert "hidden/" not in cluster[0].http_get("/metrics")[1]

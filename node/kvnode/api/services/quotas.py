@@ -65,14 +65,19 @@ class QuotaService:
         if not 0 <= request.limit <= MAX_USAGES:
             raise RpcError(StatusCode.INVALID_ARGUMENT, f"limit must be between 0 and {MAX_USAGES}")
         await self._catch_up()
-        is_wanted = partial(self._is_wanted, request.prefix, self._gate.reader(call))
+        caller = self._gate.reader(call)
+        is_wanted = partial(self._is_wanted, request.prefix, caller)
         steps = fullest(self._member.applier.quotas.table, request.limit or MAX_USAGES, is_wanted)
         try:
             next(steps)  # at once, so that a short list is exactly that of the header's revision
         except StopIteration as done:
             response: pb.QuotaUsageResponse = done.value
-            return response
-        return await this_scheduler().run(steps, Priority.CLIENT)
+        else:
+            response = await this_scheduler().run(steps, Priority.CLIENT)
+        if caller is not None and not self._member.applier.auth.is_root(caller):
+            for usage in response.usages:
+                usage.rule.owner = ""  # it may name another user
+        return response
 
     def _pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
         member = self._member
