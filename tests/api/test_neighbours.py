@@ -103,12 +103,13 @@ async def test_a_delayed_write_lets_later_ones_pass(served: ServedMember) -> Non
     ("kind", "payload", "lease_id", "ttl_s", "waits"),
     [
         (CommandKind.TXN, BULK.SerializeToString(), 1, 600, False),
+        (CommandKind.QUOTA_COUNT, b"500", 1, 600, False),
         (CommandKind.LEASE_REVOKE_MANY, encode_lease_ids([2]), 1, 600, False),
         (CommandKind.LEASE_REVOKE_MANY, encode_lease_ids([2, 1]), 1, 0, True),
         (CommandKind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=1).SerializeToString(), 1, 0, True),
         (CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=2, TTL=500).SerializeToString(), 2, 500, True),
     ],
-    ids=["writes", "another expiry", "its expiry", "its revocation", "its grant"],
+    ids=["writes", "a count", "another expiry", "its expiry", "its revocation", "its grant"],
 )
 async def test_a_renewal_waits_only_for_committed_entries_about_its_lease(
     member: Any, kind: CommandKind, payload: bytes, lease_id: int, ttl_s: int, waits: bool

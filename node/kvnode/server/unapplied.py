@@ -26,6 +26,7 @@ _HARMLESS: Final = frozenset(
         CommandKind.LEASE_GRANT,
         CommandKind.STAMP,
         CommandKind.AUTHENTICATE,
+        CommandKind.QUOTA_COUNT,
     }
 )
 
