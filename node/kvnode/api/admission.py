@@ -18,6 +18,7 @@ from kvnode.api.load.sizing import LEAST_US, MOST_US, Sizing
 from kvnode.api.load.window import Ticket, Window
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import Caller
+from kvnode.server.errors import RequestTimeoutError
 
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
@@ -73,7 +74,9 @@ class Admission:
 
     def _enter_delayed(self, window: Window, ticket: Ticket) -> None:
         self.memory.add(ticket.flow.client, -ticket.size_bytes - DELAYED_BYTES)
-        if not ticket.is_abandoned():
+        if ticket.is_abandoned():
+            ticket.refuse(RequestTimeoutError())
+        else:
             self.enter(window, ticket)
 
     def _begin_period(self) -> None:

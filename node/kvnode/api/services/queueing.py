@@ -82,8 +82,8 @@ class Queueing:
         self._leases = leases
         self.contenders = Contenders(gate.member)
         self._long_ranges = LongRanges(gate)
-        #: Tasks that may outlive their call; the event loop itself has only weak references to them.
-        self._remaining: set[asyncio.Task[object]] = set()
+        #: By key, the tasks that leave a queue after their call has ended.
+        self._remaining: dict[bytes, set[asyncio.Task[object]]] = {}
 
     async def lease(self, lease_id: int, call: Call) -> int:
         """Return the lease that the request names, or a new one."""
@@ -106,11 +106,14 @@ class Queueing:
         everyone = RangeRequest(key=prefix, range_end=prefix_end(prefix) or b"\0", count_only=True)
         count = RequestOp(request_range=everyone)
         request = TxnRequest(compare=[is_created_at(key, 0)], success=[put, count], failure=[get, count])
+        # Otherwise this call could find the place of a cancelled one, and own a lock that is then deleted.
+        while leaving := self._remaining.get(key):
+            await asyncio.wait(leaving)
         taking = asyncio.create_task(self.txn(request, call))
         try:
             return Place(prefix, key, await asyncio.shield(taking))
         except asyncio.CancelledError:
-            self._begin(self._leave_when_taken(prefix, key, taking))
+            self._begin(key, self._leave_when_taken(prefix, key, taking))
             raise
 
     async def wait(self, place: Place, call: Call) -> bool:
@@ -131,7 +134,7 @@ class Queueing:
 
     def give_up(self, place: Place) -> None:
         """Leave the queue in the background, as the member itself: the caller's token may have expired."""
-        self._begin(self.leave(place.key, place.create_revision, None))
+        self._begin(place.key, self.leave(place.key, place.create_revision, None))
 
     async def leave(self, key: bytes, create_revision: int, call: Call | None) -> TxnResponse:
         """Delete a key if it was created at this revision, as the member itself if ``call`` is None."""
@@ -196,13 +199,15 @@ class Queueing:
         if place.is_new:
             self.give_up(place)
 
-    def _begin(self, leaving: Coroutine[object, object, object]) -> None:
+    def _begin(self, key: bytes, leaving: Coroutine[object, object, object]) -> None:
         task = asyncio.create_task(leaving)
-        self._remaining.add(task)
-        task.add_done_callback(self._ended)
+        self._remaining.setdefault(key, set()).add(task)
+        task.add_done_callback(partial(self._ended, key))
 
-    def _ended(self, task: asyncio.Task[object]) -> None:
-        self._remaining.discard(task)
+    def _ended(self, key: bytes, task: asyncio.Task[object]) -> None:
+        self._remaining[key].remove(task)
+        if not self._remaining[key]:
+            del self._remaining[key]
         error = None if task.cancelled() else task.exception()
         if isinstance(error, RpcError):
             log.warning("an abandoned lock or election key may stay until its lease ends: %s", error.message)

@@ -45,6 +45,7 @@ class Write(Ticket):
         super().__init__(gate.flow(call), cost_us, len(payload), gate.now_s())
         self._base_us = base_us
         self._gate = gate
+        self._call = call
         self._kind = kind
         self._payload = payload
         self._caller = caller
@@ -66,6 +67,9 @@ class Write(Ticket):
             self.refuse(error)
             return
         admission.enter(window, self)
+
+    def is_abandoned(self) -> bool:
+        return self._call.is_cancelled
 
     def start(self) -> None:
         payload, self._payload = self._payload, b""  # the proposal has a copy
@@ -105,9 +109,6 @@ class UnaryWrite(Write):
         super().__init__(gate, call, kind, payload, gate.caller(call), keys)
         self.call = call
         self.reply = reply
-
-    def is_abandoned(self) -> bool:
-        return self.call.is_cancelled
 
     def _answer(self, result: Any, cost_us: int) -> None:
         gate, client, answer = self._gate, self.flow.client, b""
