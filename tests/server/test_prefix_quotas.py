@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from kvclient import Credentials, QuotaExceededError, prefix
+from kvclient import Credentials, QuotaExceededError, prefix, sync
 from kvclient.aio import Client
 from kvclient.txn import op_put
 from kvtest.commands import call_kvctl
@@ -69,3 +69,15 @@ async def test_a_user_is_held_to_its_rate_and_sees_only_its_own_usage(tmp_path: 
             assert (await client.delete("app/1")).deleted
         wait_for_metric(cluster, 'kvnode_prefix_quota_used_ratio{mode="enforce"} 0.25')
         assert "hidden/" not in cluster[0].http_get("/metrics")[1]
+
+
+def test_the_synchronous_client_manages_quotas(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path) as cluster, sync.Client(cluster.endpoints, timeout_s=60) as client:
+        client.quotas.set("a/", max_keys=1)
+        client.put("a/1", "v")
+        with pytest.raises(QuotaExceededError):
+            client.put("a/2", "v")
+        assert [rule.prefix for rule in client.quotas.list().rules] == [b"a/"]
+        assert [each.used_keys for each in client.quotas.usage("a/").usages] == [1]
+        assert client.quotas.delete("a/")
+        client.put("a/2", "v")

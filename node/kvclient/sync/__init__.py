@@ -27,6 +27,7 @@ from kvclient.keys import Keys, prefix
 from kvclient.records import Record
 from kvclient.session import DEFAULT_TTL_S
 from kvclient.sync.leases import Election, Lease, Lock
+from kvclient.sync.quotas import Quotas
 from kvclient.sync.runner import Runner
 from kvclient.sync.watches import Watch
 from kvclient.tenure import OnLost
@@ -69,6 +70,7 @@ class Client:
             connecting=connecting,
         )
         self._thread = Runner(self._client._connections)
+        self.quotas = Quotas(self._thread, self._client.quotas)
 
     @classmethod
     def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:

@@ -1,0 +1,48 @@
+"""Quotas for prefixes, for code without asyncio."""
+
+from kvnode.pb import quota_pb2 as pb
+
+from kvclient.quotas import QuotaCalls
+from kvclient.sync.runner import Runner
+
+__all__ = ["Quotas"]
+
+
+class Quotas:
+    """Reached as ``client.quotas``.  Each call may raise `NoQuotasError`."""
+
+    def __init__(self, thread: Runner, calls: QuotaCalls) -> None:
+        self._thread, self._calls = thread, calls
+
+    def set(
+        self,
+        prefix: str | bytes,
+        *,
+        max_keys: int = 0,
+        max_bytes: int = 0,
+        max_bytes_per_second: int = 0,
+        report_only: bool = False,
+        owner: str = "",
+    ) -> None:
+        """Add or replace the rule for a prefix, or with ``*/`` for each child.  A limit of 0 means none."""
+        setting = self._calls.set(
+            prefix,
+            max_keys=max_keys,
+            max_bytes=max_bytes,
+            max_bytes_per_second=max_bytes_per_second,
+            report_only=report_only,
+            owner=owner,
+        )
+        self._thread.run(setting)
+
+    def delete(self, prefix: str | bytes) -> bool:
+        """Delete the rule with exactly this prefix, but no keys.  Return whether there was one."""
+        return self._thread.run(self._calls.delete(prefix))
+
+    def list(self) -> pb.QuotaRules:
+        """Return all ``rules``, in order of prefix."""
+        return self._thread.run(self._calls.list())
+
+    def usage(self, prefix: str | bytes = b"", *, limit: int = 0) -> pb.QuotaUsageResponse:
+        """Return the ``usages`` under a prefix, or of a rule: the fullest first, and at most 5,000."""
+        return self._thread.run(self._calls.usage(prefix, limit=limit))
