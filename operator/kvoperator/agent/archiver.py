@@ -31,6 +31,7 @@ from kvtools.changes.threads import in_thread, until_one_fails
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
+from kvoperator.agent.fences import record_fences
 from kvoperator.agent.succession import left_behind
 from kvoperator.clients.tls import client_config
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
@@ -126,7 +127,10 @@ class ArchiverService:
         archive = Archive(open_store(self._location, self._options), self._key)
         archiver = self._archiver = Archiver(self._client, archive, self._settings)
         archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
-        await until_one_fails(archiver.run(), self._follow_requests(archiver), self._survey(archiver))
+        jobs = [archiver.run(), self._follow_requests(archiver), self._survey(archiver)]
+        if self._settings.is_continuous:
+            jobs.append(record_fences(self._client, archive.store, archiver.status))
+        await until_one_fails(*jobs)
 
     async def _survey(self, archiver: Archiver) -> None:
         while True:

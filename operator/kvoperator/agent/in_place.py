@@ -85,6 +85,7 @@ def prepare(
         listing = Listing(store)
         history = _choose(listing, cluster_id, point, name)
         with final_state(data_dir) as state:
+            _require_unfenced(state)
             header = read_snapshot_header(state.engine, identity.member_id)
             wanted = replace(point, allows_earlier_users=True)
             result = restore_as_successor(listing, history, wanted, staging, arguments, header.revision)
@@ -95,6 +96,15 @@ def prepare(
         return {**result, "savedArchive": saved, "savedRevision": header.revision}
 
     return beside_data(arguments, lambda beside: create_directory(beside, restore))
+
+
+def _require_unfenced(state: Applier) -> None:
+    """A switch may have come after the operator's own check. Below feature level 2, its fence is an alarm."""
+    if state.following.state.fenced_by or (state.is_corrupt and not state.following.has_level_2):
+        raise AgentError(
+            "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
+            "writes. Otherwise run `kvctl alarm disarm` first"
+        )
 
 
 def _choose(listing: Listing, cluster_id: int, point: Point, name: str | None) -> History:

@@ -10,6 +10,7 @@ from kvtools.stores import Store
 
 from kvoperator.agent.archives import History, Listing, choices
 from kvoperator.agent.errors import AgentError
+from kvoperator.agent.fences import fence_mark
 
 __all__ = ["first_revision", "left_behind", "newest_history", "quiet_listing"]
 
@@ -56,6 +57,11 @@ def newest_history(listing: Listing, ignored: Collection[str]) -> History | None
             )
         return None
     newest = found[0]
+    if mark := fence_mark(newest.archive(None).store):
+        raise AgentError(
+            f"cluster {newest.folder} was switched to a standby, so both would take writes. To go back to "
+            f"the data before the switch, stop that standby for good, and delete {mark}"
+        )
     predecessors = listing.predecessors(newest.catalog.cluster_id)
     if not newest.catalog.snapshots:
         problem = "has writes, but no snapshot"

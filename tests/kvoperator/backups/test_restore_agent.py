@@ -29,6 +29,7 @@ from kvtest.processes import MemberProcess, wait_until
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Settings
 from kvtools.backup.verify import prove
+from kvtools.migrate.fence import Fence
 from kvtools.stores import Key, StoreOptions, open_store
 
 pytestmark = pytest.mark.slow
@@ -221,6 +222,33 @@ async def test_a_store_in_doubt_is_not_an_empty_one(site: Site, monkeypatch: pyt
     shutil.rmtree(next(site.archives.glob("*/*/snapshots")))
     assert "no snapshot" in site.newest()["error"]
     assert not site.member.data_dir.exists()
+
+
+@pytest.mark.parametrize("level", ["1", "2"])
+async def test_no_restore_lifts_the_fence_of_a_switch(site: Site, level: str) -> None:
+    async def noted(name: str) -> None:
+        mark = site.archives / site.cluster_id / "fences" / name
+        await asyncio.to_thread(wait_until, mark.exists, what="noted")
+
+    site.member.flags["max-feature-level"] = level
+    async with site.serving() as client, site.archiving(client):
+        await client.put("key", "old")
+        await Fence(client, 7).put_up("http://standby:2379")
+        await noted("1-up")
+    in_place, fenced = site.step(Phase.PREPARING, revision=2), site.member
+    site.lose()
+    results = in_place, site.step(Phase.PREPARING), site.newest()
+    assert ["both would take writes" in one.get("error", "") for one in results] == [True] * 3, results
+    assert site.bootstrap(site.cluster_id)["revision"]  # a person's choice
+
+    site.member = fenced
+    fenced.start()
+    await asyncio.to_thread(wait_until, lambda: fenced.passes("/health?exclude=CORRUPT"), what="serves")
+    async with site.client() as client, site.archiving(client):
+        await Fence(client, 7, {7}).lift()
+        await noted("2-lifted")
+    site.lose()
+    assert site.newest()["revision"]
 
 
 async def test_the_archiver_reports_a_predecessor_and_a_newer_archive(site: Site) -> None:
