@@ -18,7 +18,7 @@ import re
 import statistics
 import tempfile
 import time
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from multiprocessing.connection import Connection as Pipe
 from pathlib import Path
@@ -44,7 +44,8 @@ class Quiet:
         self._user, self._clock = user, clock
         self._latencies: dict[str, Latencies] = defaultdict(Latencies)
         self._streams: dict[str, tuple[Stream, deque[Callable[[bool], None]]]] = {}
-        self._open = self._failed = 0
+        self._open = 0
+        self._failed: Counter[str] = Counter()
 
     async def run(self, is_over: Callable[[], bool], logs_in: bool) -> Figures:
         begun_s, connection = time.monotonic(), self._user.connection
@@ -64,10 +65,12 @@ class Quiet:
         end_s = time.monotonic() + 15
         while self._open and time.monotonic() < end_s:
             await asyncio.sleep(0.01)
+        if self._failed or self._open:
+            say(f"failed: {dict(self._failed)}; unanswered: {self._open}")
         p99_ms = {kind: 1000 * each.quantile_s(0.99) for kind, each in self._latencies.items()}
         return p99_ms | {
             "median put": 1000 * self._latencies["put"].quantile_s(0.5),
-            "failed": self._failed + self._open,
+            "failed": self._failed.total() + self._open,
         }
 
     def _begin(self, kind: str) -> Callable[[bool], None]:
@@ -76,7 +79,8 @@ class Quiet:
 
         def ended(is_good: bool) -> None:
             self._open -= 1
-            self._failed += not is_good
+            if not is_good:
+                self._failed[kind] += 1
             self._latencies[kind].seconds.append(self._clock() - begun_s)
 
         return ended
