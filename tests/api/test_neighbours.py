@@ -93,6 +93,7 @@ async def test_few_copies_are_proposed_and_none_after_its_timeout(
 
 async def test_a_delayed_write_lets_later_ones_pass(served: ServedMember) -> None:
     delays_s = iter([0.01, 0.0])
+    served.member.applier.quotas.has_rates = True
     served.services.gate.admission.pace = lambda *_: next(delays_s)
     answers = await asyncio.gather(*(send(served.services, NOISY, "KV/Put", PUT) for _ in range(2)))
     assert list(map(revision_of, answers)) == [3, 2]

@@ -8,7 +8,7 @@ import pytest
 from kvnode.api.load.client_memory import ClientMemory
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.sizing import ALONE_TIMES, LEAST_US, Sizing
+from kvnode.api.load.sizing import ALONE_TIMES, LEAST_US, MOST_US, Sizing, has_one_client
 from kvnode.api.load.window import Slot, Window
 from kvnode.server.errors import RequestTimeoutError, TooManyRequestsError
 from kvnode.server.memory import MemoryBudget, MemoryBudgetError
@@ -167,20 +167,38 @@ def test_the_window_grows_for_a_client_alone_and_for_a_slow_disk() -> None:
     stats = MemberStats()
     sizing = Sizing(stats)
 
-    def limit_us(*loads: tuple[bytes, int], foreign_writes: int = 0) -> int:
+    def limit_us(*loads: tuple[bytes, int], foreign_writes: int = 0, changes_us: int = 0) -> int:
         flows = [Flow(client, "") for client, _ in loads]
         for flow, (_, cost_us) in zip(flows, loads, strict=True):
             flow.cost_us = cost_us
-        return sizing.limit_us(flows, LEAST_US, foreign_writes)
+        return sizing.limit_us(
+            LEAST_US, is_alone=has_one_client(flows, foreign_writes, changes_us), has_idled=False
+        )
 
     heavy = (b"a", 100_000)
     assert limit_us(heavy, heavy) == ALONE_TIMES * LEAST_US
     assert limit_us(heavy, (b"b", 100_000)) == limit_us(heavy, (b"a", 500)) == LEAST_US
-    assert limit_us(heavy, foreign_writes=25) == LEAST_US
+    assert limit_us(heavy, foreign_writes=25, changes_us=110_000) == LEAST_US
+    assert limit_us(heavy, foreign_writes=25, changes_us=300_000) == ALONE_TIMES * LEAST_US, "large writes"
+    assert limit_us(*((b"a", 26 * puts) for puts in range(1, 12))) == ALONE_TIMES * LEAST_US, "chance"
     stats.wal_fsync_s.observe(0.01)
     assert limit_us() == limit_us() == LEAST_US + 32_000
     stats.wal_fsync_s.observe(0.0005)
     assert limit_us() == LEAST_US
+
+
+def test_the_window_of_a_client_alone_doubles_while_the_member_idles() -> None:
+    sizing, limit_us = Sizing(MemberStats()), LEAST_US
+    for has_idled, next_us in (
+        (True, 32_000),
+        (True, 64_000),
+        (False, 64_000),
+        (True, 128_000),
+        (True, MOST_US),
+    ):
+        limit_us = sizing.limit_us(limit_us, is_alone=True, has_idled=has_idled)
+        assert limit_us == next_us
+    assert sizing.limit_us(limit_us, is_alone=False, has_idled=True) == LEAST_US
 
 
 def test_estimates_are_corrected_by_the_time_in_apply() -> None:

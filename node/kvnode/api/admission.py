@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from kvnode.api.load.client_memory import ClientMemory
 from kvnode.api.load.cost import WRITTEN_BYTES_PER_US
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.sizing import LEAST_US, MOST_US, Sizing
+from kvnode.api.load.sizing import LEAST_US, MOST_US, Sizing, has_one_client
+from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Ticket, Window
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import Caller
@@ -27,6 +29,8 @@ __all__ = ["COPY_US", "MOST_WAITING", "Admission"]
 
 #: Not ``Final``, so that tests can stop the periods.
 PERIOD_S = 0.25
+#: A member is busy if its main thread runs for this part of a period.
+BUSY_PART: Final = 0.8
 MOST_WAITING: Final = 10_000
 RESERVE_US: Final = 2000
 #: A put with ``ignore_value`` has a few bytes, but makes every member store a value again, which may be large
@@ -40,7 +44,8 @@ DELAYED_BYTES: Final = 1000
 class Admission:
     """The windows of one member."""
 
-    def __init__(self, member: MemberPort) -> None:
+    def __init__(self, member: MemberPort, meter: Meter) -> None:
+        self._meter = meter
         self._member = member
         self._loop = asyncio.get_running_loop()
         soon, size_bytes = self._loop.call_soon, member.memory.writes_bytes
@@ -52,19 +57,23 @@ class Admission:
         self.memory = ClientMemory(member.memory.requests)
         #: The connections that were used in this period, by address.
         self.flows: dict[str, Flow] = {}
-        #: Returns the seconds by which a write must be delayed, or raises ``KvError``.
+        #: While quotas limit rates: returns the seconds by which a write is delayed, or raises ``KvError``.
         self.pace: Callable[[CommandKind, bytes, Caller | None], float] | None = None
         #: The writes that have succeeded in this period, their cost, and the revision at its beginning.
         self.own_writes = 0
         self.own_cost_us = 0
         self._revision = 0
+        #: Also at its beginning: the meter's ``changes_us``, the time, and this thread's CPU time.
+        self._changes_us = 0
+        self._begun_s = 0.0
+        self._cpu_s = 0.0
         self._sizing = Sizing(member.stats)
         self._has_timer = False
 
     def enter(self, window: Window, ticket: Ticket) -> None:
         ticket.flow.cost_us += ticket.cost_us
         if not self._has_timer:
-            self._begin_period()
+            self._begin_period(PERIOD_S / 10)  # a burst after a pause soon gets the window that it needs
         window.enter(ticket)
 
     def enter_later(self, window: Window, ticket: Ticket, delay_s: float) -> None:
@@ -79,11 +88,14 @@ class Admission:
         else:
             self.enter(window, ticket)
 
-    def _begin_period(self) -> None:
+    def _begin_period(self, length_s: float) -> None:
         self._has_timer = True
-        self._loop.call_later(PERIOD_S, self.end_period)
+        self._loop.call_later(length_s, self.end_period)
         self.own_writes = self.own_cost_us = 0
         self._revision = self._member.applier.store.current_revision
+        self._changes_us = self._meter.changes_us
+        self._begun_s = time.monotonic()
+        self._cpu_s = time.thread_time()
 
     def end_period(self) -> None:
         """Size the windows anew, and fail the requests that have waited too long."""
@@ -92,7 +104,13 @@ class Admission:
         peak_us = max(math.ceil(self.writes.peak_us * sizing.slowness), self.reads.peak_us)
         foreign_writes = member.applier.store.current_revision - self._revision - self.own_writes
         sizing.calibrate(self.own_cost_us, self.own_writes / (self.own_writes + max(foreign_writes, 1)))
-        limit_us = sizing.limit_us(self.flows.values(), peak_us, foreign_writes)
+        limit_us = sizing.limit_us(
+            peak_us,
+            is_alone=has_one_client(
+                self.flows.values(), foreign_writes, self._meter.changes_us - self._changes_us
+            ),
+            has_idled=time.thread_time() - self._cpu_s < BUSY_PART * (time.monotonic() - self._begun_s),
+        )
         if member.applier.following.is_on:
             limit_us = MOST_US  # the requests go to a source, which may be far away
         self.flows.clear()
@@ -101,6 +119,6 @@ class Admission:
         self.reads.begin_period(limit_us)
         self._has_timer = False
         if peak_us or any(window.waiting.count for window in windows):
-            self._begin_period()
+            self._begin_period(PERIOD_S)
         for window in windows:
             window.expire(self._loop.time() - member.config.request_timeout_s)

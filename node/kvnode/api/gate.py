@@ -17,6 +17,7 @@ from kvnode.api.load.cost import CALL_US
 from kvnode.api.load.flow import USER, Flow, host_of
 from kvnode.api.load.usage import OTHER, Meter
 from kvnode.api.port import Call, UnaryCall, UnaryHandler
+from kvnode.apply.applier import Applier
 from kvnode.apply.following import FillingError
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthRevisionOldError, InvalidTokenError, UserEmptyError
@@ -24,6 +25,7 @@ from kvnode.base.scheduler import this_scheduler
 from kvnode.mvcc.wire import encode_header
 from kvnode.pb.rpc_pb2 import PutResponse, ResponseHeader
 from kvnode.server.core.outcomes import resolver
+from kvnode.server.core.replica import Replica
 from kvnode.server.errors import NoLeaderError, StoppedError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError, StatusCode
@@ -71,9 +73,10 @@ class Gate:
     def __init__(self, member: MemberPort) -> None:
         self.member = member
         self.hub = member.hub
+        self._replica: Replica | None = getattr(member.consensus, "replica", None)
         self.now_s = asyncio.get_running_loop().time
         self.meter = Meter(self.now_s())
-        self.admission = Admission(member)
+        self.admission = Admission(member, self.meter)
         #: True after the first signal to stop: probes report it, and new streams are refused.
         self.is_stopping = False
         self.answer_line = AnswerLine(member.memory.answers, self.flow)
@@ -90,6 +93,12 @@ class Gate:
         self._common_name_is_user = member.config.client_cert_auth
         self._waits_for_fill = member.config.wait_for_fill
 
+    @property
+    def applier(self) -> Applier:
+        """The member's.  Each request needs it several times, and this way avoids the interpreter."""
+        replica = self._replica
+        return self.member.applier if replica is None else replica.applier
+
     def check_service(self, call: Call, *, allowed_on_learner: bool = False) -> None:
         """Raise ``KvError`` if this member can't answer the call."""
         member = self.member
@@ -101,14 +110,14 @@ class Gate:
 
     def check_filled(self) -> None:
         """Raise ``FillingError`` if the data from the cluster's source is incomplete."""
-        following = self.member.applier.following
+        following = self.applier.following
         if following.is_filling or (self._waits_for_fill and following.has_no_source_yet):
             raise FillingError
 
     def linearizable(self, done: Callable[[KvError | None], None]) -> None:
         """Call ``done(None)`` once this member has all finished writes, including those of a source."""
         member = self.member
-        applier = member.applier
+        applier = self.applier
         if applier.following.is_on:
             member.passing.linearizable(done)
         elif applier.store.current_revision == FIRST_REVISION:
@@ -118,16 +127,16 @@ class Gate:
 
     def _ask_new_source(self, done: Callable[[KvError | None], None], error: KvError | None) -> None:
         """An empty member that lags may learn only during a read that its cluster follows a source."""
-        if error is None and self.member.applier.following.is_on:
+        if error is None and self.applier.following.is_on:
             self.member.passing.linearizable(done)
         else:
             done(error)
 
     async def confirm_linearizable(self) -> None:
         """Like ``linearizable``, for coroutines; raises ``KvError``."""
-        if not self.member.applier.following.is_on:
+        if not self.applier.following.is_on:
             await self.member.consensus.confirm_linearizable(may_be_early=True)
-        if self.member.applier.following.is_on:
+        if self.applier.following.is_on:
             confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self.linearizable(resolver(confirmed))
             await confirmed
@@ -140,7 +149,7 @@ class Gate:
             InvalidTokenError: The call's token is not valid.
             UserEmptyError: The call has no credentials.
         """
-        auth = self.member.applier.auth
+        auth = self.applier.auth
         if not auth.is_enabled:
             return None
         token = token_of(call)
@@ -157,7 +166,7 @@ class Gate:
     def flow(self, call: Call) -> Flow:
         """Return whom a call counts for.  This grants nothing, so it may be slightly out of date."""
         peer = call.peer
-        credential = (token_of(call) or call.common_name) if self.member.applier.auth.is_enabled else None
+        credential = (token_of(call) or call.common_name) if self.applier.auth.is_enabled else None
         flows = self.admission.flows
         flow = flows.get(peer)
         if flow is None or flow.credential != credential:
@@ -173,7 +182,7 @@ class Gate:
             caller = None
         if caller is None:
             return Flow(host_of(call.peer), call.peer)
-        flow = Flow(USER + caller.user.encode(), call.peer, self.member.applier.auth.is_root(caller))
+        flow = Flow(USER + caller.user.encode(), call.peer, self.applier.auth.is_root(caller))
         flow.credential = credential
         return flow
 
@@ -193,7 +202,7 @@ class Gate:
             AuthRevisionOldError: These differ from the ones for which the token was made.
         """
         caller = self.caller(call)
-        if caller is not None and caller.auth_revision != self.member.applier.auth.revision:
+        if caller is not None and caller.auth_revision != self.applier.auth.revision:
             raise AuthRevisionOldError
         return caller
 
@@ -202,7 +211,7 @@ class Gate:
         if access is not Access.ANYBODY:
             caller = self.caller(call)
             if caller is not None and access is Access.ROOT:
-                self.member.applier.auth.check_root(caller)
+                self.applier.auth.check_root(caller)
 
     def charge(self, client: bytes, payload: bytes) -> int:
         """Charge a request that may have to wait, unless it is small.  Return what to ``release`` later."""
@@ -226,7 +235,8 @@ class Gate:
 
     def encoded_header(self, revision: int) -> bytes:
         """Return a complete header as field 1 of a serialized response."""
-        term = self.member.consensus.node.term
+        replica = self._replica
+        term = self.member.consensus.node.term if replica is None else replica.node.term
         if self._encoded_of[0] != revision or self._encoded_of[1] != term:
             self._encoded = encode_header(revision, self._ids, term)
             self._encoded_of = (revision, term)

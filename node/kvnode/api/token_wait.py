@@ -38,10 +38,10 @@ def waiting_for_token(gate: Gate, method: Method) -> Method:
 
 def _is_ahead(gate: Gate, call: Call) -> bool:
     """Whether auth is on and the call has a token that this member may not know yet."""
-    if not gate.member.applier.auth.is_enabled:
+    if not gate.applier.auth.is_enabled:
         return False
     token = token_of(call)
-    return token is not None and gate.member.tokens.index_of(token) > gate.member.applier.applied_index
+    return token is not None and gate.member.tokens.index_of(token) > gate.applier.applied_index
 
 
 def once_token_is_known(gate: Gate, call: Call, then: Callable[[], None]) -> None:
@@ -74,7 +74,7 @@ def _unary(gate: Gate, handler: UnaryHandler) -> UnaryHandler:
 
     def serve(payload: bytes, call: UnaryCall, *, is_token_known: bool = False) -> None:
         try:
-            if member.applier.auth.is_enabled:
+            if gate.applier.auth.is_enabled:
                 if not is_token_known and _is_ahead(gate, call):
                     member.consensus.linearizable(partial(confirmed, payload, call))
                     return

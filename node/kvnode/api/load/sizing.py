@@ -8,16 +8,16 @@ from kvnode.api.load.cost import REQUEST_US
 from kvnode.api.load.flow import Flow
 from kvnode.server.stats import MemberStats
 
-__all__ = ["LEAST_US", "MOST_US", "Sizing"]
+__all__ = ["LEAST_US", "MOST_US", "Sizing", "has_one_client"]
 
 #: About 150 small puts.  With a smaller window, the fixed cost of each batch would lower the rate.
 LEAST_US: Final = 4000
 MOST_US: Final = 200_000
 #: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
 DELAY_TIMES: Final = 4
-#: A client without neighbours gets a window of this many times the size.
+#: A client without neighbours gets a window of at least this many times the size.
 ALONE_TIMES: Final = 8
-#: A connection counts as a neighbour if another one has this many times its load.
+#: A connection counts as a neighbour if the average one has this many times its load.
 UNEVEN_TIMES: Final = 8
 #: The estimates of cost are corrected by at most this factor.
 MOST_SLOWNESS: Final = 8.0
@@ -30,6 +30,7 @@ class Sizing:
         self._stats = stats
         self._syncs = list(stats.wal_fsync_s.counts)
         self._sync_s = 0.0
+        self._limit_us = LEAST_US
         self._applied_s = stats.apply_s.total
         #: How many times as long writes take as estimated, for example on a slow machine or uncompiled.
         self.slowness = 1.0
@@ -41,12 +42,18 @@ class Sizing:
             measured = (self._applied_s - before_s) * own_part * 1e6 / cost_us
             self.slowness = (self.slowness + min(max(measured, 1.0), MOST_SLOWNESS)) / 2
 
-    def limit_us(self, flows: Iterable[Flow], peak_us: int, foreign_writes: int) -> int:
-        """``foreign_writes`` came through other members, and ``peak_us`` was under way here."""
+    def limit_us(self, peak_us: int, *, is_alone: bool, has_idled: bool) -> int:
+        """``peak_us`` was under way here.
+
+        Some delays can't be measured here, such as other members' disks.  So the window of a client alone
+        doubles for as long as it leaves the member idle.
+        """
         limit_us = LEAST_US + int(DELAY_TIMES * self._delay_s() * 1e6)
-        if peak_us >= limit_us and _is_alone([flow for flow in flows if flow.cost_us], foreign_writes):
-            limit_us *= ALONE_TIMES
-        return min(limit_us, MOST_US)
+        if is_alone and peak_us >= limit_us:
+            needed_us = 2 * peak_us if has_idled else min(self._limit_us, 2 * peak_us)
+            limit_us = max(limit_us * ALONE_TIMES, needed_us)
+        self._limit_us = min(limit_us, MOST_US)
+        return self._limit_us
 
     def _delay_s(self) -> float:
         """Return the time of a fast sync and a fast round trip.
@@ -73,10 +80,17 @@ def _fast_s(bounds: Sequence[float], counts: Sequence[int]) -> float:
     return 0.0
 
 
-def _is_alone(flows: Sequence[Flow], foreign_writes: int) -> bool:
-    costs = [flow.cost_us for flow in flows]
+def has_one_client(flows: Iterable[Flow], foreign_writes: int, changes_us: int) -> bool:
+    """Whether a period's load seems to be one client's, spread evenly over its connections and members.
+
+    ``foreign_writes`` came through other members.  ``changes_us`` is the cost of all members' changes.
+    """
+    used = [flow for flow in flows if flow.cost_us]
+    own_us = sum(flow.cost_us for flow in used)
+    # The margin is for writes that arrived in an earlier period.
+    foreign_us = max(foreign_writes * REQUEST_US, changes_us - 5 * own_us // 4)
     return (
-        len({flow.client for flow in flows}) == 1
-        and min(costs) * UNEVEN_TIMES >= max(costs)
-        and not 0 < foreign_writes * REQUEST_US * UNEVEN_TIMES < sum(costs)
+        len({flow.client for flow in used}) == 1
+        and min(flow.cost_us for flow in used) * UNEVEN_TIMES * len(used) >= own_us
+        and (foreign_writes <= 0 or foreign_us * UNEVEN_TIMES >= own_us)
     )

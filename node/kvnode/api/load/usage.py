@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from kvnode.api.load.cost import KEY_US, WRITTEN_BYTES_PER_US
 from kvnode.mvcc.events import Change
 
 __all__ = ["OTHER", "PART", "READ", "REST", "ROWS", "WRITE", "Meter", "Table", "Usage", "prefix_of"]
@@ -120,6 +121,8 @@ class Meter:
         self.clients = Table(now_s, False)
         self.prefixes = Table(now_s, True)
         self.growth = Table(now_s, True)
+        #: The cost of all changes so far, through whichever member they came.
+        self.changes_us = 0
 
     def count(
         self,
@@ -152,7 +155,9 @@ class Meter:
     def count_changes(self, changes: Sequence[Change]) -> None:
         for change in changes:
             usage = self.growth.row(prefix_of(change.key))
-            usage.written_bytes += len(change.record)
+            size_bytes = len(change.record)
+            usage.written_bytes += size_bytes
+            self.changes_us += KEY_US + size_bytes // WRITTEN_BYTES_PER_US
             if change.is_deletion:
                 usage.deleted_keys += 1
             elif not change.previous:

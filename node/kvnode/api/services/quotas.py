@@ -80,8 +80,7 @@ class QuotaService:
         return response
 
     def _pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
-        member = self._member
-        return member.quotas.rates.pace(kind, payload, caller) if member.applier.quotas.has_rates else 0.0
+        return self._member.quotas.rates.pace(kind, payload, caller)
 
     def _is_wanted(self, asked: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
         if asked != rule.pattern and not prefix.startswith(asked):

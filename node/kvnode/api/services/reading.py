@@ -118,7 +118,7 @@ class Read(Ticket):
     def _execute(self) -> bytes | None:
         """Return the answer, or None if ``long_ranges`` will send it."""
         # Get the state only now: a snapshot may have replaced it while the read waited.
-        applier = self._gate.member.applier
+        applier = self._gate.applier
         # Nothing can change users or roles between this check and the end of a short read.
         if applier.auth.is_enabled:
             self._check()
@@ -140,7 +140,7 @@ class Read(Ticket):
         caller, request = self._gate.reader(self._call), self._request
         if caller is None:
             return
-        applier = self._gate.member.applier
+        applier = self._gate.applier
         if isinstance(request, bytes):
             applier.auth.check_read(caller, request)
         elif isinstance(request, RangeRequest):

@@ -57,9 +57,8 @@ class Write(Ticket):
         window = admission.copies if copies else admission.writes
         self.cost_us = max(self.cost_us, copies * COPY_US)
         try:
-            delay_s = (
-                0.0 if admission.pace is None else admission.pace(self._kind, self._payload, self._caller)
-            )
+            pace = admission.pace if self._gate.applier.quotas.has_rates else None
+            delay_s = 0.0 if pace is None else pace(self._kind, self._payload, self._caller)
             if delay_s > 0:
                 admission.enter_later(window, self, delay_s)
                 return
