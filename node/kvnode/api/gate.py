@@ -62,7 +62,7 @@ def token_of(call: Call) -> str | None:
     token = metadata.get("token")
     if token is None:
         token = metadata.get("authorization")
-    if token is not None and token[: len(_BEARER)].lower() == _BEARER:
+    if token is not None and " " in token and token[: len(_BEARER)].lower() == _BEARER:
         return token[len(_BEARER) :]
     return token
 

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from kvnode.api.admission import COPY_US
 from kvnode.api.gate import Gate
-from kvnode.api.load.cost import KEY_US, READ_BYTES_PER_US, REQUEST_US, WRITTEN_BYTES_PER_US, keys_cost_us
+from kvnode.api.load.cost import READ_BYTES_PER_US, REQUEST_US, WRITTEN_BYTES_PER_US, keys_cost_us
 from kvnode.api.load.usage import PART, WRITE, prefix_of
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
@@ -40,8 +40,6 @@ class Write(Ticket):
     ) -> None:
         base_us = REQUEST_US + len(payload) // WRITTEN_BYTES_PER_US
         cost_us = base_us + keys_cost_us(gate.hub, keys, len(payload))
-        if caller is not None:
-            cost_us += len(keys) * KEY_US  # the check of each permission
         super().__init__(gate.flow(call), cost_us, len(payload), gate.now_s())
         self._base_us = base_us
         self._gate = gate
