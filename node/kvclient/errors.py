@@ -170,7 +170,7 @@ class QuotaExceededError(KvClientError):
     @property
     def retry_s(self) -> float | None:
         """When to try again if the limit is a rate, else None."""
-        return (ReasonCode.QUOTA_EXCEEDED.find(self.text) or {}).get("retry_s")
+        return (ReasonCode.QUOTA_EXCEEDED.numbers_in(self.text) or {}).get("retry_s")
 
 
 class NotLeaderError(KvClientError):
@@ -246,7 +246,7 @@ def error_from_status(
     code: StatusCode, text: str, *, endpoint: str | None, is_maybe_applied: bool = False
 ) -> KvClientError:
     """Return the typed error for a gRPC status."""
-    if code is StatusCode.RESOURCE_EXHAUSTED and ReasonCode.QUOTA_EXCEEDED.find(text) is not None:
+    if code is StatusCode.RESOURCE_EXHAUSTED and ReasonCode.QUOTA_EXCEEDED.numbers_in(text) is not None:
         return QuotaExceededError(text, code=code, endpoint=endpoint)
     return _TYPES.get(text, KvClientError)(
         text, code=code, endpoint=endpoint, is_maybe_applied=is_maybe_applied

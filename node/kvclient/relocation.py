@@ -21,7 +21,7 @@ _RETRY_S: Final = 0.01
 
 def is_fenced(error: KvClientError) -> bool:
     """Whether a write was refused as after a switch.  Below feature level 2, the fence is a CORRUPT alarm."""
-    return error.code is StatusCode.DATA_LOSS or ReasonCode.SWITCHED.find(error.text) is not None
+    return error.code is StatusCode.DATA_LOSS or ReasonCode.SWITCHED.numbers_in(error.text) is not None
 
 
 class StreamMover:

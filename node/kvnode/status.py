@@ -49,7 +49,7 @@ class ReasonCode(StrEnum):
         fields = "".join(f" {name}={value:.15g}" for name, value in numbers.items())
         return f"[reason={self.value}{fields}]"
 
-    def find(self, message: str) -> dict[str, float] | None:
+    def numbers_in(self, message: str) -> dict[str, float] | None:
         """Return the numbers of this code's tag, or None if the message doesn't have the tag."""
         found = re.search(rf"\[reason={self.value}((?: \w+=-?\d+(?:\.\d+)?(?:e[+-]\d+)?)*)\]", message)
         if found is None:

@@ -84,7 +84,7 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         is_learner=answer.isLearner,
         is_linearizable=False,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
-        is_fenced=any(ReasonCode.SWITCHED.find(error) is not None for error in answer.errors),
+        is_fenced=any(ReasonCode.SWITCHED.numbers_in(error) is not None for error in answer.errors),
     )
 
 

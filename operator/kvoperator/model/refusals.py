@@ -16,7 +16,7 @@ _FORMAT_OF_0_1: Final = "format version"
 
 def find_reason(code: ReasonCode, message: str) -> dict[str, float] | None:
     """The numbers that come with this reason; None if the message has another reason."""
-    numbers = code.find(message)
+    numbers = code.numbers_in(message)
     if numbers is None and code in _BEFORE_0_3 and (found := re.search(_BEFORE_0_3[code], message)):
         return {name: float(value) for name, value in found.groupdict().items()}
     return numbers

@@ -23,7 +23,10 @@ async def test_the_delay_is_understood_and_a_reader_is_listed_apart_from_voters_
                 await client.add_reader(cluster.endpoints, url)
             delay = delay_in(refused.value)
             assert delay is not None
-            assert ReasonCode.LEVEL_DELAY.find(str(refused.value)) == {"delay_s": 900, "left_s": delay[1]}
+            assert ReasonCode.LEVEL_DELAY.numbers_in(str(refused.value)) == {
+                "delay_s": 900,
+                "left_s": delay[1],
+            }
             assert 0 < delay[1] <= delay[0] == 900
             first = await direct.cluster.add_reader([url], skip_delay=True)
             await direct.cluster.remove_member(first.member.ID)
