@@ -24,9 +24,11 @@ async def test_a_cancelled_attempt_does_not_release_the_next(served: ServedMembe
         first.cancel()
         return delay_s
 
+    gate.applier.quotas.has_rates = True
     gate.admission.pace = cancel_first
     first = asyncio.create_task(queueing.enqueue(b"lock/", lease_id, b"", call))
     await asyncio.wait([first])
+    assert first.cancelled()
     place = await queueing.enqueue(b"lock/", lease_id, b"", new_call())
     await until(lambda: not queueing._remaining)
     assert served.member.applier.store.index.latest(place.key)
