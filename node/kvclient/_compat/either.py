@@ -180,7 +180,6 @@ class Client(sync.Client):
     open_channel = _Forwarded()
     pages = _Forwarded()
     prefer_endpoint = _Forwarded()
-    quotas = _Forwarded()
     range = _Forwarded()
     tokens = _Forwarded()
 

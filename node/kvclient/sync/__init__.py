@@ -70,7 +70,11 @@ class Client:
             connecting=connecting,
         )
         self._thread = Runner(self._client._connections)
-        self.quotas = Quotas(self._thread, self._client.quotas)
+
+    @property
+    def quotas(self) -> Quotas:
+        """The quotas for prefixes."""
+        return Quotas(self._thread, self._client.quotas)
 
     @classmethod
     def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
