@@ -34,7 +34,7 @@ from kvtest.prometheus import Prometheus, needs_prometheus, running_prometheus, 
 pytestmark = [needs_helm, needs_prometheus, pytest.mark.slow]
 
 VARIABLES = {"$namespace": NAMESPACE, "$kvcluster": NAME, "$__rate_interval": "5m"}
-ONLY_DURING_FAULTS = {"etcd_debugging_server_alarms"}
+ONLY_DURING_FAULTS = {"etcd_debugging_server_alarms", "kvnode_prefix_quota_used_ratio"}
 
 
 def filled(query: str) -> str:
@@ -118,6 +118,10 @@ def check_faults(
     # On a busy machine, the others may hold for a moment.
     quiet = ("KVClusterUnavailable", "KVClusterNoLeader", "KVClusterMetricsMissing", "KVOperatorDown")
     until_none_is_left(lambda: [alert for alert in quiet if prometheus.query(alerts[alert])])
+
+    client.put("limited/key", "value")
+    client.quotas.set("limited/", max_keys=1)
+    until_none_is_left(lambda: [] if holds("KVClusterPrefixNearlyFull") else ["KVClusterPrefixNearlyFull"])
 
     def is_full() -> bool:
         with contextlib.suppress(KvClientError):
