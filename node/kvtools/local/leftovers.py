@@ -29,7 +29,7 @@ class _Leftovers:
             self._entries[owner] = entry
             if self._reaper is None or self._reaper.poll() is not None:
                 self.reap()
-                # In a session of its own, it survives Ctrl-C and a signal to the whole process group.
+                # A separate session lets it survive Ctrl-C and signals to the whole process group.
                 self._reaper = subprocess.Popen(
                     [sys.executable, "-IS", reaper.__file__, str(os.getpid())],
                     stdin=subprocess.PIPE,

@@ -1,7 +1,7 @@
 """Counts requests by client and by prefix, and changes by prefix.
 
-A table has a fixed number of rows, and starts empty in each period.  Whoever sends much also sends early in
-a period, and so gets a row.
+A table has a fixed number of rows, and starts empty in each period.  A busy client appears early in a
+period, and so gets a row.
 """
 
 from collections import Counter

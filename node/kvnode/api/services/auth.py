@@ -111,7 +111,7 @@ class AuthService:
         user, auth_revision = auth.user(name), auth.revision
         if user is not None and user.has_no_password:
             raise NoPasswordUserError
-        # There is no user yet, so the claimed names share their host's part.  Root has a part of its own.
+        # Nobody is logged in yet, so all names from one host split its share.  Root gets a separate one.
         flow = Flow(host + b" root" if name == ROOT else host, name)
         is_right = await self._passwords.matches(password, None if user is None else user.password_hash, flow)
         self._gate.meter.count(host, None, PART, self._passwords.cost_us)

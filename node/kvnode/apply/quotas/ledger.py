@@ -4,7 +4,7 @@ A meta record in every batch would make all tables of LevelDB overlap (see ``sto
 saved only from time to time, and a start adds the changes since.  It needs the versions that those replaced,
 so a compaction beyond the saved revision saves the usage too.
 
-The keys that a new rule finds are counted in slices, each by a command of its own.  So other writes go on,
+A new rule's existing keys are counted in slices, one command per slice.  That way other writes go on,
 and all members have the same usage even while it is incomplete.
 """
 

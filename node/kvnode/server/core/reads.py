@@ -85,7 +85,7 @@ class Reads:
     ) -> None:
         """Queue one read; ``done`` is called at once if too many are waiting.
 
-        Each read needs a ``done`` of its own.  One that is not urgent may always be early.
+        Reads must not share a ``done`` callback.  A read that is not urgent may always be answered early.
         """
         excess = len(self._arrived) + len(self._asked) + len(self.ready) - self.LIMIT_COUNT
         if excess >= 0 and not (is_urgent and excess < self.RESERVE_COUNT):
