@@ -1,4 +1,4 @@
-"""Connections to the endpoints, and the choice of an endpoint for each call.
+"""Chooses an endpoint for each call, and repeats the call where that is safe.
 
 A request is only sent over an established connection, so "could not connect" always means "was not sent".
 A request that was not sent, or that the server refused before proposing it, goes to the next endpoint.
@@ -8,35 +8,26 @@ while, the next one is asked too, and the first answer is used.  Later calls sta
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from copy import deepcopy
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Final, NoReturn, TypeVar
 
-import grpc
 from google.protobuf.message import Message
 from grpc import aio
-from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
-from kvclient.endpoints import Endpoint, Tunnel, parse_endpoint
+from kvclient.channel import Connection, ConnectionOptions, is_cancelled
+from kvclient.endpoints import Endpoint, parse_endpoint
 from kvclient.environment import FollowedSecret
-from kvclient.errors import (
-    ClientClosedError,
-    ConnectionFailedError,
-    KvClientError,
-    was_refused,
-    without_frames,
-)
-from kvclient.forking import FORKS, check_real_threads
+from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
 from kvclient.forking.gate import DropStream, Gate
-from kvclient.grpc_errors import connect_reason, error_from_rpc, is_dial_timeout, may_be_starting, tls_advice
-from kvclient.methods import AUTHENTICATE, STATUS, Method
+from kvclient.grpc_errors import error_from_rpc, may_be_starting
+from kvclient.methods import AUTHENTICATE, Method
 from kvclient.relocation import LOOK_S, StreamMover, is_fenced
-from kvclient.tls import TlsConfig, channel_security
+from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens, token_metadata
 
 __all__ = ["Connection", "ConnectionOptions", "Connections", "error_from_rpc", "is_cancelled"]
@@ -53,235 +44,6 @@ _TOKEN_RENEWALS: Final = 3
 
 _FIRST_BACKOFF_S: Final = 0.05
 _MAX_BACKOFF_S: Final = 0.5
-
-# An endpoint that has not answered within the dial timeout gets this long to accept a TCP connection.  A call
-# whose time runs out while it connects ends up to this much late.
-_PROBE_S: Final = 0.5
-
-# Servers allow one ping every 5 s (etcd --grpc-keepalive-min-time), so 10 s is safe.  Pings are only sent
-# while a call is open.
-_KEEPALIVE_S: Final = 10.0
-_KEEPALIVE_TIMEOUT_S: Final = 5.0
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ConnectionOptions:
-    """Timeouts and limits of connections."""
-
-    dial_timeout_s: float = 2.0
-    """Timeout for connecting to one endpoint."""
-    waits_for_start: bool = False
-    """If all endpoints refuse connections, try again for ``dial_timeout_s``: a member may be starting.
-
-    The pauses don't count towards the timeout of a call.
-    """
-    keepalive_s: float = _KEEPALIVE_S
-    """The interval between pings on a connection with an open call."""
-    keepalive_timeout_s: float = _KEEPALIVE_TIMEOUT_S
-    """The connection is closed if a ping gets no answer within this time."""
-    max_send_bytes: int = 0
-    """Maximum size of a request.  0 means that only the servers limit it."""
-    max_receive_bytes: int = 0
-    """Maximum size of a response.  0 means no limit."""
-    tunnel: Tunnel | None = None
-    """Certificates are still checked for the endpoint's own host."""
-
-
-class Connection:
-    """One endpoint's channel.  It is created at the first use, and again after a failure."""
-
-    def __init__(
-        self, endpoint: Endpoint, tls: TlsConfig | None, options: ConnectionOptions, gate: Gate | None = None
-    ) -> None:
-        self.endpoint = endpoint
-        self._gate = gate or Gate()
-        self._tls = tls
-        self._options = options
-        self._dial_timeout_s = options.dial_timeout_s
-        self._channel: aio.Channel | None = None
-        self._choosing = asyncio.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._users = 0
-        self.is_closed = False
-
-    @asynccontextmanager
-    async def use(
-        self, deadline_s: float = inf, drop: DropStream | None = None
-    ) -> AsyncIterator[aio.Channel]:
-        """Return a connected channel.  A fork waits until the use has ended, or ends it with ``drop``.
-
-        Raises:
-            ConnectionFailedError: There was no connection by ``deadline_s`` or within the dial timeout.
-            ClientClosedError: The connection was closed, before or during the use.
-        """
-        FORKS.check()
-        if self._loop is not asyncio.get_running_loop():
-            await self._adopt_loop()
-        gate = self._gate
-        await gate.enter()
-        is_stream = False
-        try:
-            try:
-                async with asyncio.timeout_at(deadline_s):
-                    channel = await self._current_channel()
-            except TimeoutError:
-                reason = "it sent no certificate in time"
-                raise ConnectionFailedError([(self.endpoint.text, reason)]) from None
-            # Count this use before the first await, so that no other call replaces the channel.
-            self._users += 1
-            try:
-                if channel.get_state(try_to_connect=True) is not grpc.ChannelConnectivity.READY:
-                    await self._dial(channel, deadline_s)
-                if drop is not None and gate.is_guarded:
-                    is_stream = True
-                    gate.streams.add(drop)
-                    gate.leave()
-                yield channel
-            except (Exception, asyncio.CancelledError):
-                # On a closed channel, grpc raises CancelledError or an error of its own.
-                if self.is_closed and not is_cancelled():
-                    raise ClientClosedError from None
-                raise
-            finally:
-                self._users -= 1
-        finally:
-            if is_stream:
-                gate.streams.discard(drop)
-            else:
-                gate.leave()
-
-    async def close(self) -> None:
-        self.is_closed = True
-        await self.disconnect()
-
-    async def disconnect(self) -> None:
-        """Close the channel.  The next use opens a new one."""
-        if self._channel is not None and not FORKS.is_broken:
-            channel, self._channel = self._channel, None
-            FORKS.unguarded.discard(channel)
-            await channel.close()
-
-    async def _adopt_loop(self) -> None:
-        """A channel works only in the event loop that has opened it."""
-        if self._loop is not None and self._loop.is_running():
-            raise RuntimeError(
-                "this client is in use by the event loop of another thread."
-                " Give each loop its own client, or share a kvclient.sync.Client"
-            )
-        self._loop, self._choosing = asyncio.get_running_loop(), asyncio.Lock()
-        await self.disconnect()
-
-    async def _current_channel(self) -> aio.Channel:
-        async with self._choosing:
-            channel = self._channel
-            if channel is not None:
-                is_failed = channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
-                if self._users or not is_failed:
-                    return channel
-                # A failed channel waits for its backoff before it connects again; a new one connects at once.
-                await self.disconnect()
-            check_real_threads()
-            channel = await self._new_channel()
-            FORKS.has_connected = True
-            if self.is_closed:
-                await channel.close()
-                raise ClientClosedError
-            self._channel = channel
-            if not self._gate.is_guarded:
-                FORKS.unguarded.add(channel)
-            return channel
-
-    async def _new_channel(self) -> aio.Channel:
-        wanted = self._options
-        options: list[tuple[str, str | int]] = [
-            ("grpc.max_receive_message_length", wanted.max_receive_bytes or -1),
-            ("grpc.max_send_message_length", wanted.max_send_bytes or -1),
-            ("grpc.keepalive_time_ms", _option_ms(wanted.keepalive_s)),
-            ("grpc.keepalive_timeout_ms", _option_ms(wanted.keepalive_timeout_s)),
-            # grpc's minimum time for a connection attempt, by default 20 s.
-            ("grpc.min_reconnect_backoff_ms", _option_ms(self._dial_timeout_s)),
-            ("grpc.initial_reconnect_backoff_ms", 100),
-            ("grpc.max_reconnect_backoff_ms", 1000),
-            # Otherwise a new channel to the same address would inherit the old one's backoff.
-            ("grpc.use_local_subchannel_pool", 1),
-            # Members are reached directly, never through an HTTP proxy from the environment.
-            ("grpc.enable_http_proxy", 0),
-        ]
-        own = self.endpoint.target
-        target = (wanted.tunnel and wanted.tunnel.local_address(own)) or own
-        if not self.endpoint.is_secure:
-            return aio.insecure_channel(target, options=options)
-        tls = self._tls or TlsConfig()
-        try:
-            credentials, names = await channel_security(tls, target, self._dial_timeout_s)
-        except ValueError as error:
-            # The files may be in the middle of a renewal, so a later attempt can succeed.
-            raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
-        if target != own and not names:
-            names = [("grpc.ssl_target_name_override", own.rpartition(":")[0])]
-        return aio.secure_channel(target, credentials, options=[*options, *names])
-
-    async def _dial(self, channel: aio.Channel, deadline_s: float) -> None:
-        remaining_s = deadline_s - asyncio.get_running_loop().time()
-        timeout_s = min(self._dial_timeout_s, max(remaining_s, 0.0))
-        try:
-            async with asyncio.timeout(timeout_s):
-                while True:
-                    state = channel.get_state(try_to_connect=True)
-                    if state is grpc.ChannelConnectivity.READY:
-                        return
-                    if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-                        break
-                    await channel.wait_for_state_change(state)
-        except TimeoutError:
-            pass
-        else:
-            details = await self._failure_details(channel)
-            if details is None:
-                return
-            # grpc's timer has the same length as ours, and the message must not depend on which one wins.
-            if not is_dial_timeout(details):
-                advice = tls_advice(details, self.endpoint, self._tls)
-                reason = self._tunnel_failure() or connect_reason(details) + advice
-                raise ConnectionFailedError([(self.endpoint.text, reason)])
-            timeout_s = self._dial_timeout_s
-        reason = f"no connection within {round(timeout_s, 2):g} s"
-        if failure := self._tunnel_failure():
-            reason = failure
-        elif await self._is_listening():
-            reason = (
-                f"no answer within {round(timeout_s, 2):g} s, though it accepts connections."
-                " A starting member answers only when most members of its cluster are running"
-            )
-        raise ConnectionFailedError([(self.endpoint.text, reason)])
-
-    def _tunnel_failure(self) -> str:
-        tunnel = self._options.tunnel
-        return tunnel.failure(self.endpoint.target) if tunnel else ""
-
-    async def _is_listening(self) -> bool:
-        """Return whether the endpoint accepts TCP connections, which it does before it answers any."""
-        host, _, port = self.endpoint.target.rpartition(":")
-        try:
-            async with asyncio.timeout(_PROBE_S):
-                _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
-        except (OSError, ValueError):  # ValueError: a Unix socket has no port
-            return False
-        writer.close()
-        return True
-
-    async def _failure_details(self, channel: aio.Channel) -> str | None:
-        """Return grpc's reason for the failure; None if the channel connects after all.
-
-        grpc only reports the reason as the error of a call.
-        """
-        call = channel.unary_unary(STATUS.path, STATUS.serialize, STATUS.deserialize)
-        try:
-            await call(rpc_pb2.StatusRequest(), timeout=self._dial_timeout_s)
-        except aio.AioRpcError as error:
-            if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
-                return error.details() or ""
-        return None
 
 
 class Connections:
@@ -484,7 +246,7 @@ class Connections:
             self._look_at_s = now_s + LOOK_S
             route = self._secret and self._secret.route()
             if route and _targets(route[0]) != _targets(self._endpoints):
-                self._has_moved(self._connections)
+                self._adopt(*route)
 
     def _is_left(self, connection: Connection) -> bool:
         self._look_for_move()
@@ -494,13 +256,16 @@ class Connections:
         """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` were others."""
         route = self._secret and self._secret.route()
         if route and route != (self._endpoints, self._tls):
-            # Calls may still use the former connections.  They are closed with the client.
-            self._others.update({f"former {id(each)}": each for each in self._connections})
-            self.tokens.expire()
-            (self._endpoints, self._tls), self._current = route, 0
-            self._connections = [Connection(each, self._tls, self._options, self.gate) for each in route[0]]
-            self.tokens.has_certificate = self._may_use_certificate()
+            self._adopt(*route)
         return self._secret is not None and tried[0] not in self._connections
+
+    def _adopt(self, endpoints: Sequence[Endpoint], tls: TlsConfig | None) -> None:
+        # Calls may still use the former connections.  They are closed with the client.
+        self._others.update({f"former {id(each)}": each for each in self._connections})
+        self.tokens.expire()
+        self._endpoints, self._tls, self._current = endpoints, tls, 0
+        self._connections = [Connection(each, tls, self._options, self.gate) for each in endpoints]
+        self.tokens.has_certificate = self._may_use_certificate()
 
     def _start_deadline_s(self) -> float:
         """Return until when to try again, if all endpoints refuse connections."""
@@ -630,19 +395,8 @@ class Connections:
         return response
 
 
-def is_cancelled() -> bool:
-    """Return whether somebody cancels the running task.  grpc raises CancelledError in other cases too."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
-
-
 def _targets(endpoints: Sequence[Endpoint]) -> set[str]:
     return {each.target for each in endpoints}
-
-
-def _option_ms(seconds: float) -> int:
-    """grpc's options have 32 bits."""
-    return int(min(seconds * 1000, 2**31 - 1))
 
 
 def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:
