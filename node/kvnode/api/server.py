@@ -26,6 +26,7 @@ from kvnode.api.services.quotas import QuotaService
 from kvnode.api.services.watch import WatchService
 from kvnode.api.streams import Streams
 from kvnode.api.token_wait import refusal_of, waiting_for_token
+from kvnode.api.user_hold import UserHold
 from kvnode.status import KvError
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ __all__ = ["Services"]
 class Services:
     """Created once the member knows its identity; methods missing here are unimplemented."""
 
-    def __init__(self, member: MemberPort, audit: AuditLog | None = None) -> None:
+    def __init__(self, member: MemberPort, audit: AuditLog | None = None, awaited_role: str = "") -> None:
         gate = self.gate = Gate(member)
         self._streams = Streams(gate)
         self.probes = Probes(gate)
@@ -47,13 +48,14 @@ class Services:
         self._load = LoadService(gate)
         leases = LeaseService(gate, self._streams)
         queueing = Queueing(gate, leases)
+        hold = UserHold(gate, awaited_role)
         methods: Sequence[Method] = (
             *KvService(gate, self._streams).methods(),
             *self._watch.methods(),
             *leases.methods(),
             *ClusterService(gate).methods(),
             *MaintenanceService(gate, self._streams).methods(),
-            *AuthService(gate, self._passwords).methods(),
+            *AuthService(gate, self._passwords, hold).methods(),
             *HealthService(gate, self._streams).methods(),
             *FollowService(gate, self._streams).methods(),
             *HistoryService(gate).methods(),
@@ -63,7 +65,7 @@ class Services:
             *ElectionService(gate, self._streams, queueing).methods(),
         )
         self.audit = audit
-        self.methods: Sequence[Method] = [waiting_for_token(gate, method) for method in methods]
+        self.methods: Sequence[Method] = [waiting_for_token(gate, hold.guard(method)) for method in methods]
         if audit is not None:
             self.methods = [audited(gate, audit, method) for method in self.methods]
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from kvnode.api.port import Method
 from kvnode.api.server import Services
+from kvnode.api.user_hold import AWAITED_ROLE_VARIABLE
 from kvnode.cli.allocator import keep_freed_memory
 from kvnode.cli.deadline import EXIT_WITHIN_S
 from kvnode.cli.failures import ListenFlagError
@@ -186,7 +187,7 @@ async def _serve(
     report_start: ReportStart | None,
     exit_within: Callable[[float], None],
 ) -> None:
-    services = Services(member, audit)
+    services = Services(member, audit, os.environ.get(AWAITED_ROLE_VARIABLE, ""))
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
     http.member_started(services.probes, render_metrics, gateway)

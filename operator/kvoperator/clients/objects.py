@@ -19,6 +19,7 @@ from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.readers import everyone_labels
 from kvoperator.model.serving import LABEL_SERVING
 from kvoperator.model.status import from_timestamp, parse_id
+from kvoperator.model.users import AWAITED_ROLE_VARIABLE
 
 __all__ = ["claim_from", "is_controlled_by", "mounts_claim", "pod_from", "workload_from"]
 
@@ -72,6 +73,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         last_exit=state.main.last_exit,
         transport=transport_in(pod),
         quota=annotations.get(names.ANNOTATION_QUOTA),
+        awaited_role=_variable(pod["spec"], AWAITED_ROLE_VARIABLE),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
         # A policy may add a volume of this name to every pod, but hardly one with a claim.
@@ -155,6 +157,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
     claims = spec.get("volumeClaimTemplates") or [{}]
     claim = claims[0].get("spec") or {}
     template = (spec.get("template", {}).get("metadata") or {}).get("annotations") or {}
+    pod_spec = spec.get("template", {}).get("spec", {})
     return ObservedWorkload(
         uid=metadata["uid"],
         resource_version=metadata["resourceVersion"],
@@ -162,12 +165,13 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         created_s=from_timestamp(metadata.get("creationTimestamp")),
         claim_size=str((claim.get("resources") or {}).get("requests", {}).get("storage", "")),
         storage_class=claim.get("storageClassName"),
-        image=_member_image(spec.get("template", {}).get("spec", {})),
+        image=_member_image(pod_spec),
+        awaited_role=_variable(pod_spec, AWAITED_ROLE_VARIABLE),
         spec_hash=template.get(names.ANNOTATION_SPEC_HASH),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
         forced_member=_forced_member(stateful_set),
-        recovery_started_s=_recovery_started_s(spec.get("template", {}).get("spec", {})),
-        detached_member=_detached_in(spec.get("template", {}).get("spec", {})),
+        recovery_started_s=_recovery_started_s(pod_spec),
+        detached_member=_detached_in(pod_spec),
         is_copied=_is_copied(template, metadata.get("namespace")),
         transport=transport_in(spec.get("template", {})),
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
@@ -190,11 +194,13 @@ def _forced_member(stateful_set: Mapping[str, Any]) -> str:
     return name if name and name == _forced_in(stateful_set["spec"]["template"]["spec"]) else ""
 
 
-def _recovery_started_s(pod_spec: Mapping[str, Any]) -> float | None:
+def _variable(pod_spec: Mapping[str, Any], name: str) -> str:
     variables = (variable for one in pod_spec.get("containers", ()) for variable in one.get("env") or ())
-    text = next(
-        (one.get("value", "") for one in variables if one["name"] == names.RECOVERY_TIME_VARIABLE), ""
-    )
+    return next((one.get("value", "") for one in variables if one["name"] == name), "")
+
+
+def _recovery_started_s(pod_spec: Mapping[str, Any]) -> float | None:
+    text = _variable(pod_spec, names.RECOVERY_TIME_VARIABLE)
     return float(text) if text.isdecimal() else None
 
 

@@ -31,6 +31,7 @@ from kvoperator.model.serving import DRAIN_S, LABEL_SERVING, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
 from kvoperator.model.status import Images
 from kvoperator.model.transport import Side, Transport
+from kvoperator.model.users import AWAITED_ROLE_VARIABLE
 
 __all__ = [
     "STATE_EXISTING",
@@ -72,6 +73,7 @@ class WorkloadInputs:
     account_name: str = ""
     limited_resources: frozenset[str] = frozenset()
     restarted_at: str = ""
+    awaited_role: str = ""
     forced_member: str = ""
     """During a recovery: the member that continues alone. No other member may start."""
     recovery_started_s: int = 0
@@ -324,6 +326,8 @@ def _member_container(inputs: WorkloadInputs) -> Manifest:
         container["env"].append(
             {"name": names.RECOVERY_TIME_VARIABLE, "value": str(inputs.recovery_started_s)}
         )
+    if inputs.awaited_role:
+        container["env"].append({"name": AWAITED_ROLE_VARIABLE, "value": inputs.awaited_role})
     if spec.image.pull_policy:
         container["imagePullPolicy"] = spec.image.pull_policy
     if spec.resources:

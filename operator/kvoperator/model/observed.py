@@ -110,6 +110,8 @@ class ObservedPod:
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None
     quota: str | None = None
+    awaited_role: str = ""
+    """See `cluster.plan.access`."""
     transport: Transport | None = None
     restarted_at: str | None = None
     """The time of the `kubectl rollout restart` in effect when the pod was created."""
@@ -198,6 +200,7 @@ class ObservedWorkload:
     forced_member: str = ""
     """During a recovery, the only member that the pod template allows to start."""
     recovery_started_s: float | None = None
+    awaited_role: str = ""
     detached_member: str = ""
     """While a copy is detached, the only member that the pod template allows to start."""
     is_copied: bool = False

@@ -10,9 +10,18 @@ from kvoperator.clients.kube import CLUSTERS, EVENTS, PODS, SECRETS, SERVICES, U
 from kvoperator.model import auth
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.observed import MemberStatus
-from kvtest.operator.accounts import add_user, read_secret, unmet_promise, user_condition
+from kvtest.operator.accounts import (
+    add_user,
+    pods_that_admit_users,
+    read_secret,
+    unmet_promise,
+    user_condition,
+)
+from kvtest.operator.archiver import BACKUP
+from kvtest.operator.drills import delete_user_while_stopped
 from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import settled, the_cluster, turns
+from kvtest.operator.site import Site
 from kvtest.operator.world import NAMESPACE, World
 
 
@@ -115,18 +124,36 @@ async def test_the_service_leads_to_no_member_that_has_a_deleted_user(world: Wor
         delete_user(world)
         world.change_spec({"hibernated": False})
     else:
-        world = World(0, replicas=1, spec={"tls": {"managed": True}})
+        world = World(
+            0, replicas=1, spec={"tls": {"managed": True}, "backup": {**BACKUP, "autoRestore": True}}
+        )
         add_account(world, "shop", "kvuser:shop")
     world.forbidden["list", USERS.plural] = 503  # holds up the removal
     for _ in range(25):
         await turns(world, 1)
         assert not is_reachable(world)
+        assert not any(pods_that_admit_users(world).values())
     assert (world.condition("Available")["status"], world.condition("Ready")["status"]) == ("False", "False")
     assert world.condition("Ready")["reason"] == "ServiceClosed"
     world.forbidden.clear()
     await world.settle()
     assert is_reachable(world)
     assert "shop" not in world.accounts.roles
+
+
+@pytest.mark.parametrize("how", ["hibernated", "scaled", "restored"])
+async def test_no_pod_accepts_a_user_that_was_deleted_during_a_stop(how: str) -> None:
+    world = Site(0, replicas=1)
+    for is_recreated in (False, True):
+        await delete_user_while_stopped(world, how, is_recreated=is_recreated)
+    await turns(world, 2)
+    assert not unmet_promise(world)
+    assert sum(role.startswith("kvusers-checked:") for role in world.accounts.permissions) == 1
+
+    world.has_operator = False
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, "demo-0"))
+    await turns(world, 5)
+    assert pods_that_admit_users(world) == {"demo-0": True}
 
 
 def name_cluster(world: World, name: str) -> None:

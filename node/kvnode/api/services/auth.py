@@ -17,6 +17,7 @@ from kvnode.api.load.usage import PART
 from kvnode.api.port import Call, Method, UnaryHandler, UnaryMethod
 from kvnode.api.services.passwords import Passwords
 from kvnode.api.services.writing import AwaitedWrite
+from kvnode.api.user_hold import UserHold
 from kvnode.apply.commands import CommandKind, encode_authenticate
 from kvnode.auth.caller import ANONYMOUS
 from kvnode.auth.errors import (
@@ -54,10 +55,11 @@ class AuthService:
     behind neither accepts a former administrator nor refuses a new one.
     """
 
-    def __init__(self, gate: Gate, passwords: Passwords) -> None:
+    def __init__(self, gate: Gate, passwords: Passwords, hold: UserHold) -> None:
         self._gate = gate
         self._member = gate.member
         self._passwords = passwords
+        self._hold = hold
         gate.admission.windows["logins"] = passwords.window
 
     def methods(self) -> Sequence[Method]:
@@ -118,6 +120,7 @@ class AuthService:
         if not is_right:
             logger.warning("a login with a wrong name or password was refused", extra={"user": name[:100]})
             raise AuthFailedError
+        self._hold.check_user(name)
         return auth_revision
 
     # Users.

@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, Final
 
 from kvoperator.cluster.plan import (
+    access,
     bootstrap,
     certificate_faults,
     copies,
@@ -256,6 +257,7 @@ def context_of(
         observed = in_place.with_restored_id(observed)
         observed = recovery.without_finished_recovery(observed)
         observed = recovery.with_forgotten_recovery(observed, now_s, spec.progress_deadline_s)
+    awaited_role = access.role_to_await(spec, observed)
     observed = hibernation.with_new_deadlines(spec, observed, now_s)
     view = view_of(observed)
     images = observed.status.images or observed.default_images
@@ -278,6 +280,7 @@ def context_of(
         account_name=observed.account_name,
         limited_resources=observed.limited_resources,
         restarted_at=restarted_at,
+        awaited_role=awaited_role,
         forced_member=recovery.forced_member(observed),
         recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
         restore=None if source is None else storage_of(source, is_read_only=True),

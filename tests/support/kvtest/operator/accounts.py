@@ -5,13 +5,15 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
 from kvclient.tokens import Credentials
+from kvnode.api.user_hold import AWAITED_ROLE_VARIABLE
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import CLUSTERS, SECRETS, USERS, Manifest
+from kvoperator.clients.kube import CLUSTERS, PODS, SECRETS, USERS, Manifest
 from kvoperator.errors import MemberError
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.model import auth
 from kvoperator.model.consent import ALLOW_USERS
 from kvoperator.model.quotas import QuotaRule, StoredQuotas
+from kvoperator.model.users import AWAITED_ROLE_PREFIX
 
 if TYPE_CHECKING:
     from kvtest.operator.world import World
@@ -20,6 +22,7 @@ __all__ = [
     "Accounts",
     "add_user",
     "allow_users",
+    "pods_that_admit_users",
     "read_secret",
     "set_secret",
     "simulated_accounts",
@@ -189,6 +192,19 @@ def allow_users(world: "World", secret: str, users: str = "shop") -> None:
     world.kube.update(SECRETS, live, lambda one: one["metadata"].update(annotations={ALLOW_USERS: users}))
 
 
+def pods_that_admit_users(world: "World") -> dict[str, bool]:
+    """For each running member, whether it serves the accounts of KVUsers at its own address."""
+    return {
+        pod["metadata"]["name"]: all(
+            one["value"] in world.accounts.permissions
+            for one in pod["spec"]["containers"][0]["env"]
+            if one["name"] == AWAITED_ROLE_VARIABLE
+        )
+        for pod in world.kube.all(PODS, NAMESPACE)
+        if pod["metadata"]["uid"] in world.processes
+    }
+
+
 def unmet_promise(world: "World") -> str:
     """What doesn't yet work as the KVUsers and the Secrets say; empty if all does."""
     cluster, accounts = world.kube.find(CLUSTERS, NAMESPACE, "demo"), world.accounts
@@ -206,7 +222,10 @@ def unmet_promise(world: "World") -> str:
             return f"{user} has the wrong permissions"
         if user_condition(world, user).get("status") != "True":
             return f"KVUser {user} is not ready: {user_condition(world, user)}"
+    if not all(pods_that_admit_users(world).values()):
+        return "a member keeps the users out"
     allowed = {"root", *accounts.people}
+    allowed.update(role for role in accounts.permissions if role.startswith(AWAITED_ROLE_PREFIX))
     allowed.update(name for user in users for name in (user, f"{user}+next", f"kvuser:{user}"))
     if left := {*accounts.roles, *accounts.permissions} - allowed:
         return f"{sorted(left)} have no KVUser"

@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvoperator.clients.kube import CLAIMS, PODS
+from kvoperator.clients.kube import CLAIMS, PODS, SECRETS, USERS
 from kvoperator.model import names
+from kvtest.operator.accounts import add_user, pods_that_admit_users, read_secret, user_condition
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.follower import FOLLOWER
 from kvtest.operator.mistakes import annotate, scale_stateful_set, the_cluster, turns
@@ -14,6 +15,7 @@ from kvtest.operator.world import NAME, NAMESPACE, InvariantError
 __all__ = [
     "DRILLS",
     "back_up",
+    "delete_user_while_stopped",
     "lose_helpers_node",
     "lose_namespace",
     "lose_operator",
@@ -123,7 +125,40 @@ async def restore_in_place(world: Site) -> None:
         raise InvariantError(f"{outcome()} after {world.swaps} swaps: {world.describe()}")
 
 
+async def delete_user_while_stopped(world: Site, how: str = "", *, is_recreated: bool | None = None) -> None:
+    """No pod may ever accept its password again."""
+    world.change_spec({"auth": {"managed": True}})
+    await world.settle()
+    add_user(world, "former")
+    await until(world, "the user works", lambda: user_condition(world, "former").get("status") == "True")
+    password = read_secret(world, "former")["password"]
+    await _stop_members(world, how or world.random.choice(["hibernated", "scaled", "restored"]))
+    for resource in (USERS, SECRETS):
+        world.kube.remove(resource, world.kube.find(resource, NAMESPACE, "former"))
+    if world.random.random() < 0.5 if is_recreated is None else is_recreated:
+        add_user(world, "former")
+    world.has_operator = True
+    if world.is_hibernated():
+        world.change_spec({"hibernated": False})
+    world.revoked["former"] = password
+    await until(world, "users are let in", lambda: any(pods_that_admit_users(world).values()), within_s=900)
+    await world.settle()
+
+
+async def _stop_members(world: Site, how: str) -> None:
+    if how == "hibernated":
+        world.change_spec({"hibernated": True})
+    elif how == "scaled":
+        await lose_operator(world)
+    else:
+        await back_up(world)
+        await world.settle()
+        world.ask_for_restore()
+    await until(world, "the members stop", lambda: not world.processes)
+
+
 DRILLS: Final = (
+    delete_user_while_stopped,
     lose_helpers_node,
     lose_operator,
     lose_quorum,

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from kvoperator.clients.kube import CLUSTERS, PODS, USERS, Manifest, ResourceType, resource_of
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.status import to_timestamp
-from kvtest.operator.accounts import Accounts
+from kvtest.operator.accounts import Accounts, pods_that_admit_users
 from kvtest.operator.archiver import POD, SimulatedArchiver
 from kvtest.operator.follower import SimulatedFollower
 from kvtest.operator.restores import RestoringWorld
@@ -75,6 +75,8 @@ class Site(RestoringWorld):
         self.has_operator = True
         self.continued: dict[str, str] = {}
         """The archive from which each cluster was restored, by its ID."""
+        self.revoked: dict[str, str] = {}
+        """The users and passwords that no member may accept."""
         self.truth = Truth(self)
         self._volume_nodes: dict[str, str] = {}
         for node, zone in zones.items():
@@ -83,11 +85,20 @@ class Site(RestoringWorld):
 
     async def operator_pass(self) -> float | None:
         self.truth.chances += 1
+        self._check_access()
         return await super().operator_pass() if self.has_operator else None
 
     def check(self) -> None:
         super().check()
         self.truth.check()
+        self._check_access()
+
+    def _check_access(self) -> None:
+        for user, password in self.revoked.items():
+            if self.accounts.accepts(user, password):
+                self._require(
+                    not any(pods_that_admit_users(self).values()), f"a pod accepts the deleted {user}"
+                )
 
     # -- nodes -----------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""The entry of this lane in the table: it lists the roles and the KVUsers, and removes accounts."""
+"""The entry of this lane in the table: it lists the roles and the KVUsers, and removes or admits accounts."""
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
@@ -25,7 +25,7 @@ from kvoperator.model.users import Identity, UsersCondition, identity_of
 __all__ = ["LANE"]
 
 
-async def _propose(context: Context, tools: Tools) -> Proposal[plan.RemoveAccounts]:
+async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     spec, observed = context.spec, context.observed
     key = observed.namespace, observed.name
     kvusers = await _kvusers(tools.cache, observed.namespace)
@@ -38,15 +38,20 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.RemoveAccoun
         # The members have let the operator in without a login, so accounts mean nothing.
         return plan.plan_users(context, (), kvusers)
     try:
-        return plan.plan_users(context, await _roles(context, tools), kvusers)
+        roles = await _roles(context, tools)
     except MemberError as error:
         return plan.plan_unchecked(context, str(error))
+    if plan.is_waking(context, roles):
+        kvusers = await _kvusers(tools.cache, observed.namespace, skips_new=True)
+    return plan.plan_users(context, roles, kvusers)
 
 
-async def _kvusers(kube: KubeReader, namespace: str) -> set[Identity]:
+async def _kvusers(kube: KubeReader, namespace: str, *, skips_new: bool = False) -> set[Identity]:
+    """A new KVUser has made no account yet. One with its name has the password of a deleted KVUser."""
     found = set()
     for user in await kube.list(USERS, namespace):
-        if not is_deleted(user):
+        is_new = "clusterID" not in (user.get("status") or {})
+        if not (is_deleted(user) or (is_new and skips_new)):
             with suppress(SpecError):  # its user name can't change, so it has never had an account
                 named = identity_of(user["metadata"]["name"], user.get("spec") or {})
                 found |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
@@ -72,8 +77,22 @@ async def _roles(context: Context, tools: Tools) -> frozenset[str]:
     return known[1]
 
 
-async def _act(action: plan.RemoveAccounts, context: Context, tools: Tools) -> Sequence[Event]:
-    kvusers = await _kvusers(tools.kube, context.observed.namespace)
+async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[Event]:
+    is_waking = plan.is_waking(context, await _roles(context, tools))
+    kvusers = await _kvusers(tools.kube, context.observed.namespace, skips_new=is_waking)
+    if isinstance(action, plan.RemoveAccounts):
+        return await _remove(action, kvusers, context, tools)
+    if not kvusers.issuperset(action.accounts):
+        raise KubeConflictError("a KVUser has just been deleted", code=409)
+    async with await _accounts(context, tools) as accounts:
+        for change in action.changes:
+            await accounts.change(change)
+    return ()
+
+
+async def _remove(
+    action: plan.RemoveAccounts, kvusers: set[Identity], context: Context, tools: Tools
+) -> Sequence[Event]:
     if kvusers.intersection(action.accounts):
         raise KubeConflictError("a KVUser has just been created", code=409)
     async with await _accounts(context, tools) as accounts:
@@ -87,6 +106,4 @@ async def _act(action: plan.RemoveAccounts, context: Context, tools: Tools) -> S
     ]
 
 
-LANE: Final[Lane[plan.RemoveAccounts]] = Lane(
-    propose_live=_propose, act=_act, conditions=tuple(UsersCondition)
-)
+LANE: Final[Lane[plan.Action]] = Lane(propose_live=_propose, act=_act, conditions=tuple(UsersCondition))

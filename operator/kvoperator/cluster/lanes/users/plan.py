@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
-from kvoperator.cluster.plan.access import awaits_users
+from kvoperator.cluster.plan.access import awaited_roles, awaits_users, is_stopped
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model import auth
@@ -17,9 +17,24 @@ from kvoperator.model.conditions import Condition, ConditionStatus, ConditionTyp
 from kvoperator.model.follow import is_following
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.status import from_timestamp
-from kvoperator.model.users import Identity, UsersCondition, UsersReason, identity_of_role
+from kvoperator.model.users import (
+    AWAITED_ROLE_PREFIX,
+    Identity,
+    UsersCondition,
+    UsersReason,
+    identity_of_role,
+)
 
-__all__ = ["RemoveAccounts", "plan_absent", "plan_removal", "plan_unchecked", "plan_users"]
+__all__ = [
+    "Action",
+    "AdmitUsers",
+    "RemoveAccounts",
+    "is_waking",
+    "plan_absent",
+    "plan_removal",
+    "plan_unchecked",
+    "plan_users",
+]
 
 _ALL_MATCH: Final = "each user that the operator has made has its KVUser"
 _RETRY_S: Final = 2.0
@@ -34,23 +49,37 @@ class RemoveAccounts:
     accounts: tuple[Identity, ...]
 
 
-def plan_absent(context: Context, *, has_kvusers: bool) -> Proposal[RemoveAccounts]:
+@dataclass(frozen=True, slots=True)
+class AdmitUsers:
+    """Add the roles that the members await, if these accounts still have their KVUsers."""
+
+    accounts: tuple[Identity, ...]
+    changes: tuple[auth.AuthChange, ...]
+
+
+Action = RemoveAccounts | AdmitUsers
+
+
+def is_waking(context: Context, roles: Collection[str]) -> bool:
+    """Whether a cluster that has had clients before still refuses its users."""
+    observed = context.observed
+    return ChildKind.CLIENT_SERVICE in observed.children and not awaited_roles(observed).issubset(roles)
+
+
+def plan_absent(context: Context, *, has_kvusers: bool) -> Proposal[Action]:
     """While no member serves. A cluster that was stopped, or is new, may come up with deleted users."""
-    spec, observed, workload = context.spec, context.observed, context.observed.workload
+    spec, observed = context.spec, context.observed
     is_new = observed.status.cluster_id is None and ChildKind.CLIENT_SERVICE not in observed.children
-    is_stopped = workload.replicas == 0 if workload is not None else not observed.pods
     had_accounts = any(one.type == UsersCondition.MATCH for one in observed.status.conditions)
     may_have_accounts = has_kvusers or had_accounts or spec.auth_secret or (is_new and spec.has_tls)
-    must_close = awaits_users(observed) or (may_have_accounts and (is_new or is_stopped))
+    must_close = awaits_users(observed) or (may_have_accounts and (is_new or is_stopped(observed)))
     if not must_close or is_following(spec.follow, observed.status):
         return Proposal()
     message = "the client Service stays closed until the users are compared with the KVUsers"
     return Proposal(conditions=_conditions(context, UsersReason.PENDING, message))
 
 
-def plan_users(
-    context: Context, roles: Iterable[str], kvusers: Collection[Identity]
-) -> Proposal[RemoveAccounts]:
+def plan_users(context: Context, roles: Collection[str], kvusers: Collection[Identity]) -> Proposal[Action]:
     """``kvusers`` are all those of the namespace."""
     observed = context.observed
     accounts = [found for role in sorted(roles) if (found := identity_of_role(observed.name, role))]
@@ -66,16 +95,41 @@ def plan_users(
         return Proposal(
             conditions=_conditions(context, UsersReason.ORPHANED, message), requeue_after_s=left_s
         )
+    has_users = context.spec.auth_secret or any(one.cluster == observed.name for one in kvusers)
     return Proposal(
+        changes=_admit(context, roles, tuple(accounts)) if has_users else (),
         conditions=_conditions(context, UsersReason.MATCH, _ALL_MATCH) if accounts else (),
         requeue_after_s=_OPEN_S if awaits_users(observed) else inf,
     )
 
 
+def _admit(
+    context: Context, roles: Collection[str], accounts: tuple[Identity, ...]
+) -> tuple[Change[Action], ...]:
+    awaited = awaited_roles(context.observed)
+    missing = sorted(awaited.difference(roles))
+    if not missing or _is_fenced(context):  # a fenced cluster accepts no new role
+        return ()
+    former = sorted(one for one in roles if one.startswith(AWAITED_ROLE_PREFIX) and one not in awaited)
+    action = AdmitUsers(accounts, (*map(auth.DeleteRole, former), *map(auth.AddRole, missing)))
+    return (
+        Change(
+            action=action,
+            subject="awaited roles",
+            description="letting the users in",
+            needs_second_look=False,
+        ),
+    )
+
+
+def _is_fenced(context: Context) -> bool:
+    return any(one.is_fenced for one in context.observed.statuses.values())
+
+
 def _time_to_move_s(context: Context) -> float:
     """How much longer the users that have moved may log in. Only a fence keeps them from writing."""
     observed = context.observed
-    if awaits_users(observed) or not any(one.is_fenced for one in observed.statuses.values()):
+    if awaits_users(observed) or not _is_fenced(context):
         return 0
     for one in observed.status.conditions:
         if (one.type, one.status) == (UsersCondition.MATCH, "False"):
@@ -93,7 +147,7 @@ def _of_standby(
     return _conditions(context, UsersReason.MATCH, _ALL_MATCH)
 
 
-def plan_unchecked(context: Context, error: str) -> Proposal[RemoveAccounts]:
+def plan_unchecked(context: Context, error: str) -> Proposal[Action]:
     shown = _conditions(context, UsersReason.UNCHECKED, f"the operator can't list the roles: {error}")
     return Proposal(conditions=shown, requeue_after_s=_RETRY_S)
 
@@ -107,9 +161,9 @@ def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[
     return [*map(auth.DeleteUser, own), auth.DeleteRole(role)]
 
 
-def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool) -> Proposal[RemoveAccounts]:
+def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool) -> Proposal[Action]:
     before = context.observed.status.conditions
-    change = Change(
+    change: Change[Action] = Change(
         action=RemoveAccounts(orphans),
         subject="accounts",
         description=f"removing the users {_names(orphans)}",
