@@ -1,11 +1,11 @@
-"""A client gives up on a lock while its write is under way, and asks again with the same lease."""
+"""A client gives up on a lock, and asks again with the same lease."""
 
 import asyncio
 from types import SimpleNamespace
 
 import pytest
 from kvnode.api.services.lease import LeaseService
-from kvnode.api.services.queueing import Queueing
+from kvnode.api.services.queueing import Place, Queueing
 from kvtest.members.served_member import ServedMember, until
 
 
@@ -13,10 +13,21 @@ def new_call() -> SimpleNamespace:
     return SimpleNamespace(peer="10.0.0.1:1", metadata={}, common_name=None, is_cancelled=False)
 
 
+def new_queueing(served: ServedMember) -> Queueing:
+    """Like those of two members, two of these share only the replicated state."""
+    gate = served.services.gate
+    return Queueing(gate, LeaseService(gate, served.services._streams))
+
+
+async def give_up(queueing: Queueing, place: Place) -> None:
+    queueing._give_up(place)
+    await until(lambda: not queueing._remaining)
+
+
 @pytest.mark.parametrize("delay_s", [0.0, 0.01], ids=["proposed", "delayed"])
 async def test_a_cancelled_attempt_does_not_release_the_next(served: ServedMember, delay_s: float) -> None:
     gate, call = served.services.gate, new_call()
-    queueing = Queueing(gate, LeaseService(gate, served.services._streams))
+    queueing = new_queueing(served)
     lease_id = await queueing.lease(0, call)
 
     def cancel_first(*_: object) -> float:
@@ -34,3 +45,42 @@ async def test_a_cancelled_attempt_does_not_release_the_next(served: ServedMembe
     assert served.member.applier.store.index.latest(place.key)
     # A delayed attempt writes nothing, because the next one might go through another member.
     assert place.create_revision == (2 if delay_s else 4)
+
+
+@pytest.mark.parametrize("value", [None, b"candidate"], ids=["lock", "campaign"])
+@pytest.mark.parametrize("cancelled", range(3))
+async def test_an_attempt_through_another_member_does_not_release_the_lock(
+    served: ServedMember, value: bytes | None, cancelled: int
+) -> None:
+    members, call = [new_queueing(served) for _ in range(3)], new_call()
+    lease_id = await members[0].lease(0, call)
+    places = [await member.enqueue(b"lock/", lease_id, value, call) for member in members]
+    assert await members[cancelled - 1].wait(places[cancelled - 1], call)
+    await give_up(members[cancelled], places[cancelled])
+    assert served.member.applier.store.index.latest(places[0].key)
+
+
+async def test_a_waiting_retry_keeps_the_place_until_it_gives_up_too(served: ServedMember) -> None:
+    one, other, call = new_queueing(served), new_queueing(served), new_call()
+    await served.put(b"lock/holder")
+    lease_id = await one.lease(0, call)
+    first, retry = [await member.enqueue(b"lock/", lease_id, None, call) for member in (one, other)]
+    await give_up(one, first)
+    assert served.member.applier.store.index.latest(retry.key)
+    await give_up(other, retry)
+    assert not served.member.applier.store.index.latest(retry.key)
+
+
+async def test_a_retry_takes_a_new_place_if_the_one_that_it_found_is_deleted(served: ServedMember) -> None:
+    one, other, call = new_queueing(served), new_queueing(served), new_call()
+    lease_id, adopt = await one.lease(0, call), other._adopt
+    first = await one.enqueue(b"lock/", lease_id, None, call)
+
+    async def adopt_late(*arguments: object) -> bool:
+        await give_up(one, first)
+        return await adopt(*arguments)
+
+    other._adopt = adopt_late
+    retry = await other.enqueue(b"lock/", lease_id, None, call)
+    assert retry.create_revision > first.create_revision
+    assert served.member.applier.store.index.latest(retry.key)

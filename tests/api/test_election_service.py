@@ -125,8 +125,9 @@ async def test_without_a_lease_the_server_grants_one_for_a_minute(served: Served
 async def test_campaigning_again_proclaims_another_value_and_keeps_the_place(served: ServedMember) -> None:
     await grant(served, 1)
     first = await campaign(served, b"v", 1)
-    assert (await campaign(served, b"v", 1)).leader == first.leader
-    assert served.member.applier.store.current_revision == 2
+    for _ in range(2):  # only the first repetition writes the key
+        assert (await campaign(served, b"v", 1)).leader == first.leader
+        assert served.member.applier.store.current_revision == 3
     assert (await campaign(served, b"w", 1)).leader == first.leader
     assert await leader(served) == (b"e/1", b"w")
 

@@ -92,7 +92,7 @@ async def test_without_a_lease_the_server_grants_one_for_a_minute(served: Served
     assert life.grantedTTL == 60
 
 
-async def test_locking_again_with_the_same_lease_changes_nothing(served: ServedMember) -> None:
+async def test_locking_again_with_the_same_lease_keeps_the_lock(served: ServedMember) -> None:
     await grant(served, 1, 2)
     first = await lock(served, b"n", 1)
     again = await lock(served, b"n", 1)

@@ -9,7 +9,7 @@ from kvnode.api.catch_up import CatchUp
 from kvnode.api.gate import REQUEST_COPIES, Access, Gate
 from kvnode.api.port import Call, Method, RpcError, StreamCall, StreamMethod, UnaryMethod
 from kvnode.api.services.key_changes import KeyChanges
-from kvnode.api.services.queueing import Place, Queueing, is_created_at
+from kvnode.api.services.queueing import Queueing, is_created_at
 from kvnode.api.services.readers import Reader
 from kvnode.api.services.watch_room import STREAM_BYTES
 from kvnode.api.streams import Streams, parse
@@ -62,12 +62,6 @@ class ElectionService:
         lease_id = await self._queueing.lease(request.lease, call)
         place = await self._queueing.enqueue(request.name + b"/", lease_id, request.value, call)
         leader = LeaderKey(name=request.name, key=place.key, rev=place.create_revision, lease=lease_id)
-        if not place.is_new and _value_before(place) != request.value:
-            try:
-                await self._proclaim(leader, request.value, call)
-            except RpcError:
-                self._queueing.give_up(place)
-                raise
         if not await self._queueing.wait(place, call):
             raise _not_leader()
         # With the revision at which the candidate began to campaign, even if it had to wait.
@@ -181,11 +175,6 @@ class ElectionService:
         response.header.revision = revision
         self._gate.fill(response.header)
         return response
-
-
-def _value_before(place: Place) -> bytes:
-    value: bytes = place.response.responses[0].response_range.kvs[0].value
-    return value
 
 
 def _not_leader() -> RpcError:

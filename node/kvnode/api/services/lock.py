@@ -33,7 +33,7 @@ class LockService:
     async def lock(self, request: LockRequest, call: Call) -> LockResponse:
         """Wait for the lock.  Its key lasts as long as the lease; deleting the key unlocks it."""
         lease_id = await self._queueing.lease(request.lease, call)
-        place = await self._queueing.enqueue(request.name + b"/", lease_id, b"", call)
+        place = await self._queueing.enqueue(request.name + b"/", lease_id, None, call)
         if not await self._queueing.wait(place, call):
             raise RpcError(StatusCode.UNKNOWN, "mutex: session is expired")
         return LockResponse(header=place.response.header if place.is_alone else None, key=place.key)

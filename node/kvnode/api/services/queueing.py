@@ -3,6 +3,10 @@
 Each step needs the permissions that callers would need to take it themselves.  If a step fails, they get the
 text of its error, but with the code Unknown.  etcd does the same, because these services are clients of their
 own member there.
+
+Calls with the same lease share one key, perhaps through different members.  A call that gives up must not
+delete the key if another one holds the lock with it.  So a call that finds the key at version 1 writes it
+again, and its creator deletes it only at version 1.  The other calls delete it only while it isn't the first.
 """
 
 from __future__ import annotations
@@ -24,6 +28,7 @@ from kvnode.api.services.writing import AwaitedWrite
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.checks import check_range, check_txn
 from kvnode.apply.commands import CommandKind
+from kvnode.apply.txn import check_comparisons
 from kvnode.auth.caller import MEMBER
 from kvnode.base.scheduler import this_scheduler
 from kvnode.pb.rpc_pb2 import (
@@ -91,22 +96,29 @@ class Queueing:
             return lease_id
         return await _step(self._grant(call))
 
-    async def enqueue(self, prefix: bytes, lease_id: int, value: bytes, call: Call) -> Place:
+    async def enqueue(self, prefix: bytes, lease_id: int, value: bytes | None, call: Call) -> Place:
         """Take a place in the queue, or find the one that the lease already has.
 
-        If the call is cancelled meanwhile, the caller loses a new place, but keeps one that it had before.
+        A ``value`` of None keeps the key's value.  If the call is cancelled meanwhile, the caller loses a new
+        place, but keeps a lock that it had before.
         """
         if len(prefix) > self._member.config.max_request_bytes:
             # The transaction below repeats the prefix.  Building it only to refuse it took 34 ms for 2 MB.
             raise RpcError(StatusCode.UNKNOWN, RequestTooLargeError().message)
         key = prefix + b"%x" % lease_id if lease_id >= 0 else prefix + b"-%x" % -lease_id
-        put = RequestOp(request_put=PutRequest(key=key, value=value, lease=lease_id))
+        put = RequestOp(request_put=PutRequest(key=key, value=value or b"", lease=lease_id))
         get = RequestOp(request_range=RangeRequest(key=key))
         # The count costs nothing, and fails if the caller may not read the queue.
         everyone = RangeRequest(key=prefix, range_end=prefix_end(prefix) or b"\0", count_only=True)
         count = RequestOp(request_range=everyone)
         request = TxnRequest(compare=[is_created_at(key, 0)], success=[put, count], failure=[get, count])
-        # Otherwise this call could find the place of a cancelled one, and own a lock that is then deleted.
+        while True:
+            place = await self._take(prefix, key, request, call)
+            if place.is_new or await self._adopt(place, value, call):
+                return place
+
+    async def _take(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
+        # Otherwise this call could find the place of a cancelled one, and fail when that is deleted.
         while leaving := self._remaining.get(key):
             await asyncio.wait(leaving)
         taking = asyncio.create_task(self.txn(request, call))
@@ -116,10 +128,25 @@ class Queueing:
             self._begin(key, self._leave_when_taken(prefix, key, taking))
             raise
 
+    async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
+        """Take over an earlier call's key.  Return False if it has changed since it was found."""
+        found = place.response.responses[0].response_range.kvs[0]
+        put = PutRequest(key=place.key, value=found.value if value is None else value, lease=found.lease)
+        if found.version > 1 and put.value == found.value:
+            return True
+        request = TxnRequest(
+            compare=[_is_written_at(place.key, found.mod_revision)], success=[RequestOp(request_put=put)]
+        )
+        try:
+            return (await self.txn(request, call)).succeeded
+        except (asyncio.CancelledError, RpcError):
+            self._give_up(place)
+            raise
+
     async def wait(self, place: Place, call: Call) -> bool:
         """Wait until the place is the first.  Return False if it is lost, for example with its lease.
 
-        The caller loses the place if the call is cancelled, or if the caller may no longer read the key.
+        The caller gives up if the call is cancelled, or if it may no longer read the key.
         """
         if place.is_alone:
             return True
@@ -128,16 +155,16 @@ class Queueing:
                 return False
             found = await self.read(RangeRequest(key=place.key, keys_only=True), call)
         except (asyncio.CancelledError, RpcError):
-            self.give_up(place)
+            self._give_up(place)
             raise
         return any(pair.create_revision == place.create_revision for pair in found.kvs)
 
-    def give_up(self, place: Place) -> None:
+    def _give_up(self, place: Place) -> None:
         """Leave the queue in the background, as the member itself: the caller's token may have expired."""
-        self._begin(place.key, self.leave(place.key, place.create_revision, None))
+        self._begin(place.key, self.txn(_withdrawal(place), None))
 
-    async def leave(self, key: bytes, create_revision: int, call: Call | None) -> TxnResponse:
-        """Delete a key if it was created at this revision, as the member itself if ``call`` is None."""
+    async def leave(self, key: bytes, create_revision: int, call: Call) -> TxnResponse:
+        """Delete a key if it was created at this revision."""
         delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
         return await self.txn(
             TxnRequest(compare=[is_created_at(key, create_revision)], success=[delete]), call
@@ -158,6 +185,7 @@ class Queueing:
 
     async def _propose(self, request: TxnRequest, call: Call | None) -> object:
         check_txn(request, self._member.config.max_txn_ops)
+        check_comparisons(self._member.applier.store, request)
         payload = request.SerializeToString()
         if len(payload) > self._member.config.max_request_bytes:
             raise RequestTooLargeError
@@ -197,7 +225,7 @@ class Queueing:
             return  # if the key was written after all, it ends with its lease
         # If the place is older than this call, keep it: its caller may own the lock.
         if place.is_new:
-            self.give_up(place)
+            self._give_up(place)
 
     def _begin(self, key: bytes, leaving: Coroutine[object, object, object]) -> None:
         task = asyncio.create_task(leaving)
@@ -218,6 +246,26 @@ class Queueing:
 def is_created_at(key: bytes, create_revision: int) -> Compare:
     """Return a comparison: the key was created at this revision.  0 means that the key doesn't exist."""
     return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=create_revision)
+
+
+def _is_written_at(key: bytes, mod_revision: int) -> Compare:
+    return Compare(key=key, target=Compare.MOD, result=Compare.EQUAL, mod_revision=mod_revision)
+
+
+def _withdrawal(place: Place) -> TxnRequest:
+    """Return a transaction that deletes a place's key, unless another call may hold the lock with it."""
+    delete = RequestOp(request_delete_range=DeleteRangeRequest(key=place.key))
+    if place.is_new:
+        return TxnRequest(compare=[_is_written_at(place.key, place.create_revision)], success=[delete])
+    is_first = Compare(
+        key=place.prefix,
+        range_end=prefix_end(place.prefix) or b"\0",
+        target=Compare.CREATE,
+        result=Compare.GREATER,
+        create_revision=place.create_revision - 1,
+    )
+    unless_first = RequestOp(request_txn=TxnRequest(compare=[is_first], failure=[delete]))
+    return TxnRequest(compare=[is_created_at(place.key, place.create_revision)], success=[unless_first])
 
 
 async def _step(step: Coroutine[object, object, ResultT]) -> ResultT:
