@@ -19,12 +19,14 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.history_records_pb2 import LeaderStamp
 from kvnode.pb.quota_pb2 import QuotaDeleteRequest, QuotaRule, QuotaRules, QuotaSetRequest
-from kvnode.server.upkeep.quota_rates import MAX_DELAY_S, WriteRates
+from kvnode.server.errors import RequestTimeoutError
+from kvnode.server.upkeep.quota_rates import MAX_DELAY_S, Receipt, WriteRates
 from kvnode.storage.keyspace import REVISION_PREFIX, revision_key
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine, command
 from kvtest.sim.recount import recount, usage_of
 
+ENCRYPTED = b"k8s:enc:aesgcm:v1:key:"
 DELETED_JSON = b'{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z"}}'
 
 
@@ -128,7 +130,7 @@ def test_a_rule_that_only_reports_refuses_nothing() -> None:
     [
         DELETED_JSON,
         b"\xd9\xd9\xf7\xa1\x51deletionTimestamp",
-        b"k8s:enc:aesgcm:v1:key:...",
+        ENCRYPTED,
         kubernetes_object(b"\x0a\x01n\x38\x81\x01\x4a\x02\x08\x01"),
         kubernetes_object(b"\x0a\x01n", b"\x0a\x10DisruptionTarget"),
     ],
@@ -247,6 +249,35 @@ def test_writes_over_a_rate_wait_and_are_then_refused_but_deletions_are_not() ->
     assert machine.pace(rpc.PutRequest(key=b"a/1", value=DELETED_JSON)) == MAX_DELAY_S
     machine.now_s += 5
     assert machine.pace(put(b"a/1")) == 0
+
+
+def test_a_rate_refuses_new_encrypted_objects_but_only_delays_their_updates() -> None:
+    machine, request = Paced(), txn(rpc.PutRequest(key=b"a/1", value=ENCRYPTED))
+    machine.pace(put(b"a/1", 900))
+    compare = request.compare.add(key=b"a/1", target=rpc.Compare.MOD, mod_revision=0)
+    with pytest.raises(QuotaExceededError):
+        machine.pace(request)
+    compare.mod_revision = 2
+    assert machine.pace(request) == MAX_DELAY_S
+
+
+@pytest.mark.parametrize(
+    ("result", "delay_s"),
+    [
+        (rpc.TxnResponse(succeeded=True), 2),
+        (rpc.TxnResponse(succeeded=False), 1),
+        (RequestTimeoutError(), 2),
+        (QuotaExceededError("full"), 0),
+        (None, 0),
+    ],
+)
+def test_a_write_pays_only_for_what_it_may_have_stored(result: object, delay_s: int) -> None:
+    machine, receipt, request = Paced(), Receipt(), txn(put(b"a/1", 297))
+    request.failure.add(request_put=put(b"a/1", 197))
+    machine.rates.pace(*command(request), None, receipt)
+    receipt.close(result)
+    receipt.close(None)
+    assert machine.pace(put(b"a/1")) == delay_s
 
 
 def test_a_rate_that_only_reports_delays_nothing() -> None:

@@ -1,25 +1,28 @@
 """Delays the writes to a prefix that exceed its bytes per second.
 
 Each member has a token bucket for each such prefix.  It charges its own clients' writes when they arrive, and
-those of other members once they are applied.  So the rate holds for the whole cluster.
+those of other members once they are applied.  So the rate holds for the whole cluster.  A write that fails
+gets its charge back.
 """
 
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from math import ceil
 from typing import Final
 
 from kvnode.apply.applier import Applier
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.errors import QuotaExceededError
-from kvnode.apply.quotas.kubernetes import is_being_deleted
+from kvnode.apply.errors import QuotaExceededError, ResponseTooLargeError
+from kvnode.apply.quotas.kubernetes import is_being_deleted, is_encrypted
 from kvnode.apply.quotas.rules import Rule, shown
 from kvnode.apply.updates import read_put
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthError
-from kvnode.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+from kvnode.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest, TxnResponse
+from kvnode.status import KvError, StatusCode
 
-__all__ = ["WriteRates"]
+__all__ = ["Receipt", "WriteRates"]
 
 #: An idle prefix saves up its rate for this long.
 BURST_S: Final = 1.0
@@ -27,6 +30,27 @@ BURST_S: Final = 1.0
 MAX_DELAY_S: Final = 3.0
 
 _Bucket = tuple[Rule, bytes]
+
+
+class Receipt:
+    """Gives back what a write was charged for and did not store."""
+
+    def __init__(self) -> None:
+        #: Takes whether the write's comparisons held, or None if it changed nothing.
+        self.refund: Callable[[bool | None], None] | None = None
+
+    def close(self, result: object) -> None:
+        """Take the write's result, or None if it was never proposed.  Only the first call counts."""
+        refund, self.refund = self.refund, None
+        if refund is None or isinstance(result, ResponseTooLargeError):
+            return
+        if isinstance(result, KvError):
+            if result.code != StatusCode.UNAVAILABLE:  # after a timeout, it may still be applied
+                refund(None)
+        elif result is None:
+            refund(None)
+        else:
+            refund(not isinstance(result, TxnResponse) or result.succeeded)
 
 
 class WriteRates:
@@ -37,18 +61,31 @@ class WriteRates:
         #: When each bucket's writes are paid for.  The key includes the rate, so a new rate begins afresh.
         self._paid_s: dict[tuple[bytes, bytes, int], float] = {}
 
-    def pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
+    def pace(
+        self, kind: CommandKind, payload: bytes, caller: Caller | None, receipt: Receipt | None = None
+    ) -> float:
         """Return for how many seconds a checked write must wait.  Raises ``QuotaExceededError``."""
         # A standby passes writes on to its source, which delays them.
         if self._applier().following.is_on or (request := self._as_txn(kind, payload)) is None:
             return 0.0
-        costs = self._costs(request)
+        success, failure = self._costs(request)
+        costs = success | failure  # nobody knows yet which branch will run, so the larger one counts
         if not costs or not self._is_permitted(request, caller):
             return 0.0
         delay_s = max(self._delay_s(rule, prefix, request) for rule, prefix in costs)
         for (rule, prefix), size_bytes in costs.items():
             self._charge(rule, prefix, size_bytes)
+        if receipt is not None:
+            receipt.refund = partial(self._refund, success, failure)
         return delay_s
+
+    def _refund(self, success: Counter[_Bucket], failure: Counter[_Bucket], succeeded: bool | None) -> None:
+        unused = success | failure
+        if succeeded is not None:
+            unused -= success if succeeded else failure
+        for (rule, prefix), size_bytes in unused.items():
+            if rule.rate:  # the rule may have changed
+                self._charge(rule, prefix, -size_bytes)
 
     def settle(self) -> None:
         """Charge the writes of other members, and forget full buckets.  Call it once in ``BURST_S``."""
@@ -66,7 +103,7 @@ class WriteRates:
         if rule.message.report_only:
             counts["reported"] += 1
             return 0.0
-        if wait_s > MAX_DELAY_S and not all(is_being_deleted(put.value) for put in _puts(request)):
+        if wait_s > MAX_DELAY_S and not all(_may_precede_deletion(put, request) for put in _puts(request)):
             counts["refused"] += 1
             raise QuotaExceededError(
                 f'prefix "{shown(prefix)}" is {ceil(wait_s * rule.rate)} bytes ahead of its limit of'
@@ -97,17 +134,18 @@ class WriteRates:
     def _buckets(self, key: bytes) -> list[_Bucket]:
         return [bucket for bucket in self._applier().quotas.table.limiting(key) if bucket[0].rate]
 
-    def _costs(self, request: TxnRequest) -> Counter[_Bucket]:
-        """Nobody knows yet which branch will run, so the larger one counts."""
+    def _costs(self, request: TxnRequest) -> tuple[Counter[_Bucket], Counter[_Bucket]]:
+        """Return the bytes that each branch puts.  Of a nested transaction, the larger branch counts."""
         branches = Counter[_Bucket](), Counter[_Bucket]()
         for costs, ops in zip(branches, (request.success, request.failure), strict=True):
             for op in ops:
                 if op.HasField("request_txn"):
-                    costs.update(self._costs(op.request_txn))
+                    success, failure = self._costs(op.request_txn)
+                    costs.update(success | failure)
                 elif op.HasField("request_put"):
                     for bucket in self._buckets(op.request_put.key):
                         costs[bucket] += self._size_of(op.request_put)
-        return branches[0] | branches[1]
+        return branches
 
     def _size_of(self, put: PutRequest) -> int:
         if put.ignore_value:
@@ -123,6 +161,13 @@ class WriteRates:
         except AuthError:
             return False
         return True
+
+
+def _may_precede_deletion(put: PutRequest, request: TxnRequest) -> bool:
+    if not is_encrypted(put.value):
+        return is_being_deleted(put.value)
+    # Any update may.  Kubernetes creates an object by comparing its revision with 0.
+    return any(compare.key == put.key and compare.mod_revision > 0 for compare in request.compare)
 
 
 def _puts(request: TxnRequest) -> Iterator[PutRequest]:
