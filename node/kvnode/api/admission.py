@@ -21,6 +21,7 @@ from kvnode.api.load.window import Ticket, Window
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import Caller
 from kvnode.server.errors import RequestTimeoutError
+from kvnode.server.upkeep.quota_rates import Receipt
 
 if TYPE_CHECKING:
     from kvnode.api.member_port import MemberPort
@@ -58,7 +59,7 @@ class Admission:
         #: The connections that were used in this period, by address.
         self.flows: dict[str, Flow] = {}
         #: While quotas limit rates: returns the seconds by which a write is delayed, or raises ``KvError``.
-        self.pace: Callable[[CommandKind, bytes, Caller | None], float] | None = None
+        self.pace: Callable[[CommandKind, bytes, Caller | None, Receipt], float] | None = None
         #: The writes that have succeeded in this period, their cost, and the revision at its beginning.
         self.own_writes = 0
         self.own_cost_us = 0

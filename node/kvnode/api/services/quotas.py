@@ -18,6 +18,7 @@ from kvnode.auth.errors import PermissionDeniedError
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.pb import quota_pb2 as pb
 from kvnode.read.ranges import FROM_KEY
+from kvnode.server.upkeep.quota_rates import Receipt
 from kvnode.status import StatusCode
 from kvnode.storage.keyspace import prefix_end
 
@@ -79,8 +80,8 @@ class QuotaService:
                 usage.rule.owner = ""  # it may name another user
         return response
 
-    def _pace(self, kind: CommandKind, payload: bytes, caller: Caller | None) -> float:
-        return self._member.quotas.rates.pace(kind, payload, caller)
+    def _pace(self, kind: CommandKind, payload: bytes, caller: Caller | None, receipt: Receipt) -> float:
+        return self._member.quotas.rates.pace(kind, payload, caller, receipt)
 
     def _is_wanted(self, asked: bytes, caller: Caller | None, rule: Rule, prefix: bytes) -> bool:
         if asked != rule.pattern and not prefix.startswith(asked):

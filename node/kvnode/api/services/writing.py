@@ -21,6 +21,7 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import Caller
 from kvnode.server.core.outcomes import resolver
+from kvnode.server.upkeep.quota_rates import Receipt
 from kvnode.status import KvError
 
 __all__ = ["AwaitedWrite", "UnaryWrite"]
@@ -47,6 +48,7 @@ class Write(Ticket):
         self._kind = kind
         self._payload = payload
         self._caller = caller
+        self._receipt: Receipt | None = None
         self._prefix = prefix_of(keys[0]) if keys else None
 
     def submit(self, copies: int = 0) -> None:
@@ -56,10 +58,12 @@ class Write(Ticket):
         self.cost_us = max(self.cost_us, copies * COPY_US)
         try:
             pace = admission.pace if self._gate.applier.quotas.has_rates else None
-            delay_s = 0.0 if pace is None else pace(self._kind, self._payload, self._caller)
-            if delay_s > 0:
-                admission.enter_later(window, self, delay_s)
-                return
+            if pace is not None:
+                self._receipt = Receipt()
+                delay_s = pace(self._kind, self._payload, self._caller, self._receipt)
+                if delay_s > 0:
+                    admission.enter_later(window, self, delay_s)
+                    return
         except KvError as error:
             self.refuse(error)
             return
@@ -73,11 +77,15 @@ class Write(Ticket):
         self._gate.member.consensus.propose(self._kind, payload, self._finish, self._caller)
 
     def refuse(self, error: KvError) -> None:
+        if self._receipt is not None:
+            self._receipt.close(None)
         self._payload = b""  # the error's traceback may keep this object
         # The whole estimate would reveal keys and watchers to a user without permission.
         self._answer(error, self._base_us)
 
     def _finish(self, result: object) -> None:
+        if self._receipt is not None:
+            self._receipt.close(result)
         self.leave()
         # Compiled, the first test is much faster than the second.
         if isinstance(result, Written) or not isinstance(result, KvError):
