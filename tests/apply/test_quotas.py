@@ -12,7 +12,7 @@ from kvnode.apply.levels import HISTORY_LEVEL, LevelTooLowError, encode_level
 from kvnode.apply.quotas.commands import FIRST_KEYS
 from kvnode.apply.quotas.kubernetes import is_being_deleted
 from kvnode.apply.quotas.ledger import RULES_KEY
-from kvnode.apply.quotas.limits import DELETION_MARGIN_BYTES
+from kvnode.apply.quotas.overdrafts import MAX_OVERDRAFT_BYTES
 from kvnode.auth.caller import Caller
 from kvnode.mvcc.records import encode_record, length_prefixed, parse_record, value_size
 from kvnode.pb import rpc_pb2 as rpc
@@ -41,6 +41,23 @@ class Machine(StateMachine):
     def limit(self, prefix: bytes, **limits: int) -> None:
         request = QuotaSetRequest(rule=QuotaRule(prefix=prefix, **limits))
         self.raw(CommandKind.QUOTA_SET, request.SerializeToString())
+
+    def unlimit(self, prefix: bytes) -> None:
+        request = QuotaDeleteRequest(prefix=prefix)
+        assert self.raw(CommandKind.QUOTA_DELETE, request.SerializeToString()).deleted
+
+    def quota_records(self) -> list[bytes]:
+        return [key for key in self.dump() if b"quota" in key]
+
+    def grow(self, key: bytes, step_bytes: int) -> int:
+        """Update an encrypted object until that is refused.  Return by how much it has grown."""
+        size = len(self.values()[key])
+        for steps in range(100):
+            request = rpc.PutRequest(key=key, value=ENCRYPTED.ljust(size + (steps + 1) * step_bytes))
+            if isinstance(self.batch(request)[0], QuotaExceededError):
+                return steps * step_bytes
+            self.reopen()
+        pytest.fail("the object grows without bound")
 
     def follow(self, step: int, attempt: int = 1, **fields: object) -> None:
         self.raw(CommandKind.FOLLOW, FollowRequest(step=step, attempt=attempt, **fields).SerializeToString())
@@ -139,7 +156,7 @@ def test_far_over_the_limit_only_an_object_that_is_being_deleted_may_grow(marked
     machine = Machine()
     machine.put(b"a", b"value")
     machine.limit(b"", max_bytes=1)
-    too_large = marked + bytes(DELETION_MARGIN_BYTES)
+    too_large = marked + bytes(MAX_OVERDRAFT_BYTES)
     for key, value in ((b"a", kubernetes_object(b"\x0a\x02\x4a\x01")), (b"new", marked), (b"a", too_large)):
         with pytest.raises(QuotaExceededError):
             machine.put(key, value)
@@ -147,6 +164,59 @@ def test_far_over_the_limit_only_an_object_that_is_being_deleted_may_grow(marked
     machine.put(b"a", b"smaller")
     machine.delete(b"a")
     assert machine.usage(b"") == {}
+
+
+@pytest.mark.parametrize(("size", "allowed"), [(512, 8192), (50_000, MAX_OVERDRAFT_BYTES)])
+def test_each_object_has_a_bounded_overdraft_with_a_reserve_for_its_deletion(size: int, allowed: int) -> None:
+    machine = Machine()
+    machine.batch(put(b"a", size - 1), put(b"b", size - 1))
+    machine.limit(b"", max_bytes=1)
+    for key in (b"a", b"b", b"b"):
+        machine.do(put(key, size - 1))  # shrinking pays the overdraft back
+        assert (machine.grow(key, 1024), machine.grow(key, 128)) == (allowed * 7 // 8, allowed // 8)
+    machine.delete(b"a")
+    machine.reopen()
+    assert machine.applier.quotas.overdrafts.bytes_by_key == {b"b": allowed}
+    machine.unlimit(b"")
+    assert machine.quota_records() == [RULES_KEY]
+
+
+def test_growth_within_the_limit_is_no_overdraft() -> None:
+    machine = Machine()
+    machine.limit(b"", max_bytes=10_000)
+    machine.do(put(b"a", 999))
+    assert machine.grow(b"a", 1000) == 10_000 + 28_000
+
+
+@pytest.mark.parametrize("freeing", [put(b"a", 99), rpc.DeleteRangeRequest(key=b"a")])
+def test_an_overdraft_can_not_be_moved_to_another_key(freeing: object) -> None:
+    machine = Machine()
+    machine.batch(put(b"a", 99), put(b"b"))
+    machine.limit(b"", max_bytes=1)
+    assert machine.grow(b"a", 1000) == 1000
+    with pytest.raises(QuotaExceededError):
+        machine.do(txn(freeing, put(b"b", 500)))
+    machine.do(txn(freeing))
+
+
+@pytest.mark.parametrize("is_set_again", [False, True])
+def test_the_children_of_a_deleted_rule_are_dropped_in_slices(is_set_again: bool) -> None:
+    machine = Machine()
+    machine.limit(b"*/")
+    machine.do(txn(*(put(b"%04d/" % number) for number in range(2 * FIRST_KEYS + 500))))
+    machine.unlimit(b"*/")
+    assert len(machine.quota_records()) == 1 + FIRST_KEYS + 500
+    machine.delete(b"0010", b"2490")
+    if is_set_again:
+        machine.limit(b"*/")
+    while machine.applier.quotas.obsolete or machine.applier.quotas.uncounted:
+        machine.raw(CommandKind.QUOTA_COUNT, b"400")
+        machine.put(b"0000/%d" % machine.revision)
+        machine.reopen()
+    if is_set_again:
+        assert machine.usage(b"*/") == recount(b"*/", machine.values())
+        machine.unlimit(b"*/")
+    assert machine.quota_records() == [RULES_KEY]
 
 
 def test_a_truncated_object_is_not_being_deleted() -> None:
@@ -181,8 +251,8 @@ def test_puts_write_no_meta_records_and_a_deleted_rule_leaves_no_usage() -> None
     before = dict(machine.engine.iterate(None, REVISION_PREFIX))
     machine.put(b"b/1")
     assert dict(machine.engine.iterate(None, REVISION_PREFIX)) == before
-    assert machine.raw(CommandKind.QUOTA_DELETE, QuotaDeleteRequest(prefix=b"*/").SerializeToString()).deleted
-    assert [key for key in machine.dump() if b"quota" in key] == [RULES_KEY]
+    machine.unlimit(b"*/")
+    assert machine.quota_records() == [RULES_KEY]
 
 
 def test_the_rules_of_a_backup_change_nothing_below_their_feature_level() -> None:
@@ -196,7 +266,7 @@ def test_the_rules_of_a_backup_change_nothing_below_their_feature_level() -> Non
     machine.compact(machine.revision)
     with pytest.raises(LevelTooLowError):
         machine.raw(CommandKind.QUOTA_COUNT, b"9")
-    assert [key for key in machine.dump() if b"quota" in key] == [RULES_KEY]
+    assert machine.quota_records() == [RULES_KEY]
     machine.raise_level()
     machine.raw(CommandKind.QUOTA_COUNT, b"9")
     assert machine.usage(b"a") == {b"a": (2, 6)}

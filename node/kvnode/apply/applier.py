@@ -309,8 +309,9 @@ class Applier:
                     else:
                         yield from self._pause()
                     position = self._commands(entry.data, position, results)
-                if self.quotas.is_on:
-                    self.quotas.save_if_due(batch)
+                saving = self.quotas.save_if_due(batch) if self.quotas.is_on else None
+                if saving is not None:
+                    yield from saving
             if index % CHECKPOINT_ENTRIES == 0:
                 store.checkpoint(index)
         changes = store.complete(index, term)

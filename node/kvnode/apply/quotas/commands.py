@@ -71,6 +71,7 @@ class QuotaCommands:
         if rule is not None:
             yield from self._remove([rule], batch)
             self._note_change(batch)
+            yield from self.ledger.count([], FIRST_KEYS, batch)  # only deletes obsolete accounts
         return pb.QuotaDeleteResponse(header=self._header(), deleted=rule is not None)
 
     def _count(self, payload: bytes, batch: WriteBatch) -> Steps[Message]:

@@ -5,14 +5,16 @@ saved only from time to time, and a start adds the changes since.  It needs the 
 so a compaction beyond the saved revision saves the usage too.
 
 A new rule's existing keys are counted in slices, one command per slice.  That way other writes go on,
-and all members have the same usage even while it is incomplete.
+and all members have the same usage even while it is incomplete.  The same commands delete the stored
+accounts of a deleted rule.
 """
 
 import struct
 from typing import Final
 
+from kvnode.apply.quotas.overdrafts import Overdrafts
 from kvnode.apply.quotas.rules import Account, Rule, RuleTable
-from kvnode.base.steps import ITEMS_PER_STEP, RECORDS_PER_STEP, Steps, slices_of
+from kvnode.base.steps import ITEMS_PER_STEP, RECORDS_PER_STEP, Steps
 from kvnode.mvcc.loading import RECORD_COST_BYTES
 from kvnode.mvcc.records import key_of_record, value_size
 from kvnode.mvcc.revision import REVISIONS_END, is_tombstone, parse_key
@@ -33,6 +35,7 @@ _CURSOR_PREFIX: Final = USAGE_KEY + b"/cursor/"
 #: Followed by the length of a pattern (2 bytes), the pattern, and a prefix.  The value is keys and bytes.
 _ACCOUNT_PREFIX: Final = USAGE_KEY + b"/account/"
 _ACCOUNT: Final = struct.Struct(">qq")
+_OVERDRAFT_PREFIX: Final = USAGE_KEY + b"/overdraft/"
 #: Save when a start would have this much to read, as ``mvcc.loading`` measures it: 60,000 small puts.
 UNSAVED_BYTES = 64 * 2**20
 
@@ -56,9 +59,15 @@ class Ledger:
         self._saved_revision = int.from_bytes(store.engine.get(USAGE_KEY) or b"", "big")
         #: Whether counting has begun.  Until then, rules from a backup have no effect on the state.
         self.is_on = self._saved_revision > 0
+        #: By pattern, the accounts that count no more but are still stored.  Their rule has no stored cursor.
+        self.obsolete: dict[bytes, dict[bytes, Account]] = {}
+        self.overdrafts = Overdrafts(_OVERDRAFT_PREFIX)
+        #: Compiled code reads this faster than an attribute of ``overdrafts``.
+        self._overdrawn: dict[bytes, int] = self.overdrafts.bytes_by_key
+        self._load()
         if self.is_on:
-            self._load()
             self._add_later_changes()
+        self.overdrafts.load(store.engine)  # last, because they already include the later changes
 
     @property
     def uncounted(self) -> list[Rule]:
@@ -72,6 +81,8 @@ class Ledger:
     def record(self, key: bytes, size_bytes: int, previous: int) -> None:
         """Count a change that has replaced the version ``previous``.  A deletion has the size 0."""
         self._unsaved_bytes += RECORD_COST_BYTES + size_bytes
+        if self._overdrawn and key in self._overdrawn:
+            self.overdrafts.add(key, min(size_bytes - self.size_of(key, previous), 0))
         rules = self.table.covering(key)
         if rules:
             if self.is_remote:
@@ -89,12 +100,31 @@ class Ledger:
                 rule.remote_bytes[prefix] = rule.remote_bytes.get(prefix, 0) + size_bytes
 
     def count(self, rules: list[Rule], limit: int, batch: WriteBatch) -> Steps[None]:
-        """Count up to ``limit`` more keys for these rules."""
+        """Count up to ``limit`` more keys for these rules.  Spend what is left on obsolete accounts."""
         for rule in rules:
+            if rule.pattern in self.obsolete:  # first, because the new accounts have the same keys
+                limit = yield from self._sweep(rule.pattern, limit, batch)
             while rule.cursor is not None and limit > 0:
                 limit -= self._count_slice(rule, min(limit, RECORDS_PER_STEP), batch)
-                self._save(batch)
+                yield from self._save(batch)
                 yield None
+        for pattern in sorted(self.obsolete):
+            limit = yield from self._sweep(pattern, limit, batch)
+
+    def _sweep(self, pattern: bytes, limit: int, batch: WriteBatch) -> Steps[int]:
+        """Delete up to ``limit`` obsolete accounts, and return the rest of the limit.
+
+        Members may delete them in different orders, but all finish with the same command.
+        """
+        accounts = self.obsolete[pattern]
+        while accounts and limit > 0:
+            batch.delete(_account_key(pattern, accounts.popitem()[0]))
+            limit -= 1
+            if limit % ITEMS_PER_STEP == 0:
+                yield None
+        if not accounts:
+            del self.obsolete[pattern]
+        return limit
 
     def _count_slice(self, rule: Rule, limit: int, batch: WriteBatch) -> int:
         start = rule.cursor or rule.base
@@ -109,30 +139,31 @@ class Ledger:
         """Drop the usage of these rules.  Those that stay in the table are counted again."""
         if not (self.is_on and rules):
             return
-        self._save(batch)
+        yield from self._save(batch)
         for rule in rules:
-            accounts, rule.accounts, rule.cursor = rule.accounts, {}, b""
+            accounts = rule.reset()
+            if accounts:
+                self.obsolete[rule.pattern] = accounts
             batch.delete(_CURSOR_PREFIX + rule.pattern)
-            for prefixes in slices_of(accounts, ITEMS_PER_STEP):
-                for prefix in prefixes:
-                    batch.delete(_account_key(rule, prefix))
-                yield None
         if len(rules) == len(self.table.by_pattern):
             self.is_on = False
             batch.delete(USAGE_KEY)
+            self.overdrafts.clear()
+            yield from self.overdrafts.save(batch)
 
-    def save_if_due(self, batch: WriteBatch) -> None:
-        """Call this after each entry while ``is_on``."""
+    def save_if_due(self, batch: WriteBatch) -> Steps[None] | None:
+        """Call this after each entry while ``is_on``, and take the steps that it returns."""
         is_compacted = self._store.writer_compact_revision > self._saved_revision
         if is_compacted or self._unsaved_bytes > UNSAVED_BYTES:
-            self._save(batch)
+            return self._save(batch)
+        return self.overdrafts.save(batch) if self.overdrafts.unsaved else None
 
     def _add(self, rule: Rule, key: bytes, keys: int, size_bytes: int) -> None:
-        prefix = rule.prefix_of(key)
-        if prefix is None:
-            return
-        account = rule.accounts.get(prefix)
+        account = rule.account_of(key)
         if account is None:
+            prefix = rule.prefix_of(key)
+            if prefix is None:
+                return
             account = rule.accounts[prefix] = Account(prefix)
         account.keys += keys
         account.size_bytes += size_bytes
@@ -140,15 +171,20 @@ class Ledger:
             account.is_saved = False
             self._unsaved.append((rule, account))
 
-    def _save(self, batch: WriteBatch) -> None:
-        for rule, account in self._unsaved:
+    def _save(self, batch: WriteBatch) -> Steps[None]:
+        yield from self.overdrafts.save(batch)
+        while self._unsaved:
+            rule, account = self._unsaved.pop()
             account.is_saved = True
+            key = _account_key(rule.pattern, account.prefix)
             if account.keys:
-                batch.put(_account_key(rule, account.prefix), _ACCOUNT.pack(account.keys, account.size_bytes))
+                batch.put(key, _ACCOUNT.pack(account.keys, account.size_bytes))
             else:
-                batch.delete(_account_key(rule, account.prefix))
-                del rule.accounts[account.prefix]
-        self._unsaved, self._unsaved_bytes = [], 0
+                batch.delete(key)
+                rule.close_account(account)
+            if self._unsaved and len(self._unsaved) % ITEMS_PER_STEP == 0:
+                yield None
+        self._unsaved_bytes = 0
         self._saved_revision, self.is_on = self._store.writer_revision, True
         batch.put(USAGE_KEY, self._saved_revision.to_bytes(8, "big"))
 
@@ -160,7 +196,11 @@ class Ledger:
         for key, value in engine.iterate(_ACCOUNT_PREFIX, prefix_end(_ACCOUNT_PREFIX)):
             end = start + int.from_bytes(key[start - 2 : start], "big")
             account = Account(key[end:], *_ACCOUNT.unpack(value))
-            rules[key[start:end]].accounts[account.prefix] = account
+            rule = rules.get(key[start:end])
+            if rule is None or rule.cursor == b"":
+                self.obsolete.setdefault(key[start:end], {})[account.prefix] = account
+            else:
+                rule.accounts[account.prefix] = account
 
     def _add_later_changes(self) -> None:
         store, start = self._store, revision_key(self._saved_revision + 1, 0)
@@ -171,5 +211,5 @@ class Ledger:
                 self.record(key, size_bytes, store.index.previous(key, packed))
 
 
-def _account_key(rule: Rule, prefix: bytes) -> bytes:
-    return _ACCOUNT_PREFIX + len(rule.pattern).to_bytes(2, "big") + rule.pattern + prefix
+def _account_key(pattern: bytes, prefix: bytes) -> bytes:
+    return _ACCOUNT_PREFIX + len(pattern).to_bytes(2, "big") + pattern + prefix

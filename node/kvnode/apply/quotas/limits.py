@@ -2,6 +2,9 @@
 
 A write is judged by its net effect on each prefix, so whatever adds nothing is always allowed.  Far from a
 limit, ``has_room`` decides without looking at the stored keys.
+
+Bytes that pay back an overdraft make no room for other keys.  Otherwise a client could move them to another
+key, and overdraw again without end.
 """
 
 from collections.abc import Iterator
@@ -22,8 +25,6 @@ __all__ = ["Limits"]
 
 #: Updates may exceed the limit of bytes by this share, so that existing keys work on when new ones fail.
 UPDATE_MARGIN_PERCENT: Final = 10
-#: What one update may add to an object that Kubernetes deletes.  A pod's last messages have up to 12 KiB.
-DELETION_MARGIN_BYTES: Final = 16 * 1024
 
 
 class _Growth:
@@ -33,6 +34,8 @@ class _Growth:
         self.rule = rule
         self.account = rule.accounts.get(prefix) or Account(prefix)
         self.keys = self.size_bytes = 0
+        #: By key, the part of ``size_bytes`` that an overdraft could cover.
+        self.coverable: dict[bytes, int] = {}
 
     def excess(self) -> str:
         """Describe the limit that the write would exceed, if any."""
@@ -58,12 +61,15 @@ class _Effect:
     def add(self, op: Op) -> None:
         if isinstance(op, PutRequest):
             key = op.key
-            keeps_value = op.ignore_value and not any(_is_in(key, each) for each in self.deleted)
+            keeps_value = op.ignore_value and not self.deletes(key)
             self.values[key] = None if keeps_value else op.value
         elif isinstance(op, DeleteRangeRequest):
             deleted = op.key, stop_of(op.range_end) if op.range_end else op.key + b"\0"
             self.deleted.append(deleted)
             self.values = {key: value for key, value in self.values.items() if not _is_in(key, deleted)}
+
+    def deletes(self, key: bytes) -> bool:
+        return any(_is_in(key, each) for each in self.deleted)
 
     def deleted_under(self, prefix: bytes) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the deleted parts of a prefix, without overlaps."""
@@ -88,49 +94,64 @@ class Limits:
         """Whether each prefix of ``key`` can take this many more keys and bytes."""
         table = self._ledger.table
         for rule in table.covering(key):
-            prefix = rule.prefix_of(key)
-            if prefix is not None:
-                account = rule.accounts.get(prefix) or Account(prefix)
-                if (
-                    0 < rule.max_keys < account.keys + keys
-                    or 0 < rule.max_bytes < account.size_bytes + size_bytes
-                ) and not table.is_overridden(rule, prefix):
+            account = rule.account_of(key)
+            all_keys, all_bytes = keys, size_bytes
+            if account is not None:
+                all_keys += account.keys
+                all_bytes += account.size_bytes
+            if 0 < rule.max_keys < all_keys or 0 < rule.max_bytes < all_bytes:
+                prefix = rule.prefix_of(key)
+                if prefix is not None and not table.is_overridden(rule, prefix):
                     return False
         return True
 
     def refusal(self, ops: list[Op]) -> Steps[QuotaExceededError | None]:
-        """Return why these checked operations must be refused, or None."""
+        """Return why these checked operations must be refused.  After None, the caller must run them."""
         effect = _Effect()
         for op in _flattened(ops):
             effect.add(op)
             if len(effect.deleted) * len(effect.values) > RECORDS_PER_STEP:
                 yield None
+        overdrawn: dict[bytes, int] = {}
         for growth in self._growths(effect):
             if effect.deleted and growth.excess():
                 yield from self._subtract_deletions(growth, effect)
+            if growth.coverable and growth.excess():
+                growth.size_bytes -= sum(growth.coverable.values())
+                if not growth.rule.message.report_only:
+                    overdrawn.update(growth.coverable)
             if excess := growth.excess():
                 rule, prefix = growth.rule, growth.account.prefix
                 self._store.operations.over_quota["reported" if rule.message.report_only else "refused"] += 1
                 if not rule.message.report_only:
                     origin = f' (rule "{shown(rule.pattern)}")' if rule.depth else ""
                     return QuotaExceededError(f'prefix "{shown(prefix)}" has {excess}{origin}')
+        for key, size_bytes in overdrawn.items():
+            self._ledger.overdrafts.add(key, size_bytes)
         return None
 
     def _growths(self, effect: _Effect) -> list[_Growth]:
         """Return what the puts add."""
         growths: dict[tuple[bytes, bytes], _Growth] = {}
+        overdrafts = self._ledger.overdrafts
         for key, value in effect.values.items():
             if value is None or not (limited := self._ledger.table.limiting(key)):
                 continue
             previous = self._store.index.latest(key)
-            added_bytes = len(key) + len(value) - self._ledger.size_of(key, previous)
-            is_small_update = previous and 0 < added_bytes <= DELETION_MARGIN_BYTES
-            if is_small_update and (is_encrypted(value) or is_being_deleted(value)):
-                continue
+            size_bytes = self._ledger.size_of(key, previous)
+            added_bytes, is_coverable = len(key) + len(value) - size_bytes, False
+            if effect.deletes(key):
+                added_bytes += overdrafts.of(key)
+            elif added_bytes <= 0:
+                added_bytes = min(added_bytes + overdrafts.of(key), 0)
+            elif overdrafts.allows(key, size_bytes, added_bytes):
+                is_coverable = is_encrypted(value) or is_being_deleted(value)
             for rule, prefix in limited:
                 growth = growths.setdefault((rule.pattern, prefix), _Growth(rule, prefix))
                 growth.keys += 0 if previous else 1
                 growth.size_bytes += added_bytes
+                if is_coverable:
+                    growth.coverable[key] = added_bytes
         return list(growths.values())
 
     def _subtract_deletions(self, growth: _Growth, effect: _Effect) -> Steps[None]:
@@ -143,7 +164,9 @@ class Limits:
                 for key, packed in versions:
                     if key not in effect.values and growth.rule.prefix_of(key) == prefix:
                         growth.keys -= 1
-                        growth.size_bytes -= self._ledger.size_of(key, packed)
+                        growth.size_bytes -= self._ledger.size_of(key, packed) - self._ledger.overdrafts.of(
+                            key
+                        )
                 start = None if last is None else last + b"\0"
                 yield None
 

@@ -40,6 +40,8 @@ class Rule:
         self.base = _base_of(self.pattern)
         self.depth = self.pattern.count(_EACH_CHILD)
         self.accounts: dict[bytes, Account] = {}
+        #: The account that was found last, which saves most writes a look-up.
+        self._recent: Account | None = None
         #: Only the keys below this one are counted so far.  None once all are.
         self.cursor: bytes | None = b""
         #: Not replicated: by prefix, the bytes written through other members that ``rate`` has yet to pay.
@@ -63,6 +65,29 @@ class Rule:
                 return None
         return key[: min(end, _MAX_CHILD_BYTES)]
 
+    def account_of(self, key: bytes) -> Account | None:
+        """Return the account that a key under ``base`` counts for, if it exists."""
+        recent = self._recent
+        if recent is not None and (not self.depth or key.startswith(recent.prefix)):
+            return recent
+        prefix = self.prefix_of(key)
+        if prefix is None:
+            return None
+        account = self.accounts.get(prefix)
+        if len(prefix) < _MAX_CHILD_BYTES:  # a key that is in no child may begin with a cut prefix
+            self._recent = account
+        return account
+
+    def close_account(self, account: Account) -> None:
+        del self.accounts[account.prefix]
+        self._recent = None
+
+    def reset(self) -> dict[bytes, Account]:
+        """Count from the first key again.  Return the former accounts."""
+        accounts = self.accounts
+        self.accounts, self._recent, self.cursor = {}, None, b""
+        return accounts
+
     def used_ratio(self, account: Account) -> float:
         of_keys = account.keys / self.max_keys if self.max_keys else 0.0
         return max(of_keys, account.size_bytes / self.max_bytes if self.max_bytes else 0.0)
@@ -76,28 +101,26 @@ class RuleTable:
         #: Where each range begins, and its rules.  Empty until the first search after a change.
         self._starts: list[bytes] = []
         self._covering: list[list[Rule]] = []
-        #: The range that was found last.  Each put asks twice: before and after it is made.
-        self._start = self._stop = b""
+        #: The last key and its rules.  Each put asks twice: before and after it is made.
+        self._key: bytes | None = None
         self._found: list[Rule] = []
 
     def add(self, rule: Rule) -> None:
         self.by_pattern[rule.pattern] = rule
-        self._starts, self._stop = [], b""
+        self._starts, self._key = [], None
 
     def remove(self, rule: Rule) -> None:
         del self.by_pattern[rule.pattern]
-        self._starts, self._stop = [], b""
+        self._starts, self._key = [], None
 
     def in_order(self) -> list[Rule]:
         return [self.by_pattern[pattern] for pattern in sorted(self.by_pattern)]
 
     def covering(self, key: bytes) -> list[Rule]:
         """Return the rules with whose base the key begins, in order."""
-        if not self._start <= key < self._stop:
-            starts = self._starts or self._cut_ranges()
-            at = bisect_right(starts, key)
-            self._start, self._found = starts[at - 1], self._covering[at - 1]
-            self._stop = starts[at] if at < len(starts) else b"\xff"
+        if key is not self._key:
+            at: int = bisect_right(self._starts or self._cut_ranges(), key)
+            self._key, self._found = key, self._covering[at - 1]
         return self._found
 
     def limiting(self, key: bytes) -> list[tuple[Rule, bytes]]:
@@ -110,7 +133,7 @@ class RuleTable:
         return found
 
     def is_overridden(self, rule: Rule, prefix: bytes) -> bool:
-        """Whether a child has a rule of its own.  A child may be named ``*``, so check the rule's kind."""
+        """Whether another rule names exactly this child.  One may be named ``*``, so check the depth."""
         own = self.by_pattern.get(prefix) if rule.depth else None
         return own is not None and not own.depth
 

@@ -43,7 +43,7 @@ class Quotas:
         self._warned_s: dict[bytes, float] = {}
 
     async def count_keys(self) -> None:
-        """As leader, have all members count the keys of new rules."""
+        """As leader, have all members count the keys of new rules, and drop the usage of deleted ones."""
         operations = self._state.applier.store.operations
         while True:
             await asyncio.sleep(LOOK_S)
@@ -56,7 +56,8 @@ class Quotas:
     def _has_to_count(self) -> bool:
         applier = self._state.applier
         may_count = applier.features.allows(CommandKind.QUOTA_COUNT) and not applier.following.is_filling
-        return self._consensus.node.is_leader and may_count and bool(applier.quotas.uncounted)
+        ledger = applier.quotas
+        return self._consensus.node.is_leader and may_count and bool(ledger.obsolete or ledger.uncounted)
 
     async def settle_rates(self) -> None:
         while True:

@@ -1,0 +1,64 @@
+"""Remembers how far each Kubernetes object has grown beyond a quota, in order to be deleted.
+
+Members can't tell such updates from imitations, or from other updates of an encrypted object.  So each key
+has its own allowance: the growth is bounded, and no object can use up what another one needs.
+"""
+
+from typing import Final
+
+from kvnode.base.steps import ITEMS_PER_STEP, Steps
+from kvnode.storage.engine import ReadView, WriteBatch
+from kvnode.storage.keyspace import prefix_end
+
+__all__ = ["MAX_OVERDRAFT_BYTES", "Overdrafts"]
+
+#: A pod's last messages have up to 12 KiB.
+MAX_OVERDRAFT_BYTES: Final = 32 * 1024
+#: A key may add at most this multiple of its size, so that many tiny keys don't get 32 KiB each.
+_MAX_MULTIPLE: Final = 16
+#: Marking an object as deleted adds less than this.  Larger updates must leave an eighth of the allowance.
+_MARK_BYTES: Final = 128
+
+
+class Overdrafts:
+    """Part of the replicated state.  Each is stored under ``prefix``, followed by its key."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self._prefix = prefix
+        self.bytes_by_key: dict[bytes, int] = {}
+        self.unsaved: set[bytes] = set()
+
+    def load(self, engine: ReadView) -> None:
+        for key, value in engine.iterate(self._prefix, prefix_end(self._prefix)):
+            self.bytes_by_key[key[len(self._prefix) :]] = int.from_bytes(value, "big")
+
+    def of(self, key: bytes) -> int:
+        return self.bytes_by_key.get(key, 0)
+
+    def allows(self, key: bytes, size_bytes: int, added_bytes: int) -> bool:
+        """Whether a key that has ``size_bytes`` now may grow by this much."""
+        allowed_bytes = min(MAX_OVERDRAFT_BYTES, _MAX_MULTIPLE * (size_bytes - self.of(key)))
+        if added_bytes > _MARK_BYTES:
+            allowed_bytes -= allowed_bytes // 8
+        return self.of(key) + added_bytes <= allowed_bytes
+
+    def add(self, key: bytes, size_bytes: int) -> None:
+        """A negative size pays an overdraft back."""
+        self.bytes_by_key[key] = self.of(key) + size_bytes
+        if self.bytes_by_key[key] <= 0:
+            del self.bytes_by_key[key]
+        self.unsaved.add(key)
+
+    def clear(self) -> None:
+        self.unsaved.update(self.bytes_by_key)
+        self.bytes_by_key.clear()
+
+    def save(self, batch: WriteBatch) -> Steps[None]:
+        unsaved, self.unsaved = self.unsaved, set()
+        for done, key in enumerate(sorted(unsaved), 1):
+            if key in self.bytes_by_key:
+                batch.put(self._prefix + key, self.of(key).to_bytes(4, "big"))
+            else:
+                batch.delete(self._prefix + key)
+            if done % ITEMS_PER_STEP == 0:
+                yield None
