@@ -13,8 +13,10 @@ from kvnode.apply.quotas.commands import FIRST_KEYS
 from kvnode.apply.quotas.kubernetes import is_being_deleted
 from kvnode.apply.quotas.ledger import RULES_KEY
 from kvnode.apply.quotas.overdrafts import MAX_OVERDRAFT_BYTES
+from kvnode.apply.quotas.sizes import RecentSizes
 from kvnode.auth.caller import Caller
 from kvnode.mvcc.records import encode_record, length_prefixed, parse_record, value_size
+from kvnode.mvcc.revision import pack
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.history_records_pb2 import LeaderStamp
@@ -228,6 +230,21 @@ def test_a_truncated_object_is_not_being_deleted() -> None:
 def test_the_size_of_a_value_is_known_with_and_without_it(size: int) -> None:
     whole, outline = (encode_record(b"k" * 200, 2, 2**40, 3, value, -7) for value in (bytes(size), b""))
     assert value_size(whole, len(whole)) == value_size(outline, len(whole)) == size
+
+
+def test_the_sizes_of_new_versions_are_remembered() -> None:
+    machine = Machine()
+    machine.limit(b"a")
+    machine.batch(put(b"a1", 10), txn(put(b"other"), put(b"a2", 20), put(b"a3", 30)))
+    versions = map(machine.applier.store.index.latest, (b"a1", b"a2", b"a3"))
+    assert list(map(machine.applier.quotas._sizes.get, versions)) == [12, 22, 32]
+
+
+def test_versions_that_share_a_slot_are_not_confused() -> None:
+    sizes, versions = RecentSizes(), [pack(main, 0, False) for main in (2, 2 + 2**30, 2 + 2**60)]
+    for size, packed in enumerate(versions, 1):
+        sizes.add(packed, size)
+    assert list(map(sizes.get, versions)) == [0, 2, 0]
 
 
 def test_a_large_prefix_is_counted_in_slices_between_other_writes() -> None:

@@ -14,10 +14,11 @@ from typing import Final
 
 from kvnode.apply.quotas.overdrafts import Overdrafts
 from kvnode.apply.quotas.rules import Account, Rule, RuleTable
+from kvnode.apply.quotas.sizes import RecentSizes
 from kvnode.base.steps import ITEMS_PER_STEP, RECORDS_PER_STEP, Steps
 from kvnode.mvcc.loading import RECORD_COST_BYTES
 from kvnode.mvcc.records import key_of_record, value_size
-from kvnode.mvcc.revision import REVISIONS_END, is_tombstone, parse_key
+from kvnode.mvcc.revision import MAX_SUB, REVISIONS_END, is_tombstone, pack, parse_key
 from kvnode.mvcc.store import Store
 from kvnode.pb.quota_pb2 import QuotaRules
 from kvnode.storage.engine import WriteBatch
@@ -45,6 +46,7 @@ class Ledger:
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self._sizes = RecentSizes()
         self.stored_rules = QuotaRules.FromString(store.engine.get(RULES_KEY) or b"")
         self.table = RuleTable()
         for message in self.stored_rules.rules:
@@ -76,10 +78,12 @@ class Ledger:
 
     def size_of(self, key: bytes, packed: int) -> int:
         """Return what a version counts for; 0 if there is none."""
-        return len(key) + self._store.value_size(packed) if packed else 0
+        if not packed:
+            return 0
+        return self._sizes.get(packed) or len(key) + self._store.value_size(packed)
 
     def record(self, key: bytes, size_bytes: int, previous: int) -> None:
-        """Count a change that has replaced the version ``previous``.  A deletion has the size 0."""
+        """Count the latest change, which replaced the version ``previous``.  A deletion has the size 0."""
         self._unsaved_bytes += RECORD_COST_BYTES + size_bytes
         if self._overdrawn and key in self._overdrawn:
             self.overdrafts.add(key, min(size_bytes - self.size_of(key, previous), 0))
@@ -87,6 +91,9 @@ class Ledger:
         if rules:
             if self.is_remote:
                 self._note_remote(key, size_bytes)
+            store = self._store
+            if size_bytes and store.has_changes:  # at a start, no transaction is open
+                self._sizes.add(pack(store.read_revision, MAX_SUB - store.room, False), size_bytes)
             keys = (1 if size_bytes else 0) - (1 if previous else 0)
             size_bytes -= self.size_of(key, previous)
             for rule in rules:
