@@ -1,7 +1,7 @@
 """A long command is applied in steps. In between, reads return the state before it."""
 
 import pytest
-from kvnode.apply import applier, writes
+from kvnode.apply import key_commands, writes
 from kvnode.apply.errors import ResponseTooLargeError
 from kvnode.auth.caller import MEMBER
 from kvnode.base import steps
@@ -188,7 +188,7 @@ def test_runs_of_sorted_keys_are_merged(monkeypatch: pytest.MonkeyPatch) -> None
 def test_the_responses_of_a_batch_are_limited_but_small_ones_always_fit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(applier, "BATCH_RESPONSE_BYTES", 150_000)
+    monkeypatch.setattr(key_commands, "BATCH_RESPONSE_BYTES", 150_000)
     machine = StateMachine()
     machine.put(b"large", bytes(100_000))
     large, small = (

@@ -1,0 +1,297 @@
+"""Applies the commands on keys and leases.
+
+Each handler either carries out the whole command, or changes nothing and raises or returns a ``KvError``.  It
+builds a response only if ``wants_answer``.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from google.protobuf.message import Message
+
+from kvnode.apply.checks import (
+    UNLIMITED_OPS,
+    check_delete_range,
+    check_put,
+    check_txn,
+    guarded_puts,
+    txn_cost,
+)
+from kvnode.apply.cluster_commands import ClusterCommands
+from kvnode.apply.commands import (
+    CommandKind,
+    decode_lease_ids,
+    parse,
+)
+from kvnode.apply.errors import (
+    CorruptClusterError,
+    NoSpaceError,
+    ResponseTooLargeError,
+)
+from kvnode.apply.following import Following
+from kvnode.apply.history import History
+from kvnode.apply.quotas.ledger import Ledger
+from kvnode.apply.quotas.limits import Limits
+from kvnode.apply.txn import execute_branch, write_branch
+from kvnode.apply.updates import Update, read_put, read_puts
+from kvnode.apply.writes import KeyWriter
+from kvnode.apply.written import Written
+from kvnode.base.steps import Steps, finish, sort_in_steps
+from kvnode.lease.errors import LeaseNotFoundError
+from kvnode.lease.lessor import Lessor
+from kvnode.mvcc.revision import MAIN_SHIFT
+from kvnode.mvcc.store import Store
+from kvnode.pb.rpc_pb2 import (
+    CompactionRequest,
+    CompactionResponse,
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    LeaseCheckpointRequest,
+    LeaseCheckpointResponse,
+    LeaseGrantRequest,
+    LeaseGrantResponse,
+    LeaseRevokeRequest,
+    LeaseRevokeResponse,
+    PutRequest,
+    PutResponse,
+    ResponseHeader,
+    TxnRequest,
+    TxnResponse,
+)
+from kvnode.read.txn import MAX_RESPONSE_BYTES, RangeReader, check_branch, choose_branch, holds
+from kvnode.status import KvError
+from kvnode.storage.engine import WriteBatch
+
+__all__ = ["ApplyResult", "KeyCommands"]
+
+ApplyResult: TypeAlias = Message | Written | KvError
+#: Responses stay in memory until their batch ends.  Once the ranges in a batch have returned the first number
+#: of bytes, those of each further transaction may return only the second.
+BATCH_RESPONSE_BYTES: Final = 2 * MAX_RESPONSE_BYTES
+MIN_RESPONSE_BYTES: Final = 32 * 1024
+
+
+class KeyCommands:
+    """``in_steps`` takes the first step of a command that may be long, and leaves the rest to the applier."""
+
+    def __init__(
+        self,
+        store: Store,
+        lessor: Lessor,
+        quotas: Ledger,
+        *,
+        cluster: ClusterCommands,
+        following: Following,
+        history: History,
+        in_steps: Callable[[Steps[ApplyResult | None]], ApplyResult | None],
+    ) -> None:
+        self._store, self._lessor, self._quotas = store, lessor, quotas
+        self._cluster, self._following, self._history = cluster, following, history
+        self._in_steps = in_steps
+        self._writer = KeyWriter(store, lessor, quotas)
+        self._limits = Limits(store, quotas)
+        self._batch: WriteBatch = store.engine.batch()
+        self._response_room_bytes = 0
+
+    def handlers(self) -> dict[int, Callable[[bytes, bool], ApplyResult | None]]:
+        return {
+            CommandKind.PUT: self._put,
+            CommandKind.DELETE_RANGE: self._delete_range,
+            CommandKind.TXN: self._txn,
+            CommandKind.COMPACT: self._compact,
+            CommandKind.LEASE_GRANT: self._lease_grant,
+            CommandKind.LEASE_REVOKE: self._lease_revoke,
+            CommandKind.LEASE_REVOKE_MANY: self._lease_revoke_many,
+            CommandKind.LEASE_CHECKPOINT: self._lease_checkpoint,
+        }
+
+    def begin(self, batch: WriteBatch) -> None:
+        self._batch = batch
+        self._response_room_bytes = min(BATCH_RESPONSE_BYTES // 2, self._store.answer_limit_bytes) * 2
+
+    def _put(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes or self._cluster.has_no_space:
+            return self._alarm_error()
+        key, value_at = read_put(payload)
+        response: PutResponse | None = None
+        is_plain = len(key) > 0 and (not self._quotas.is_on or self._limits.has_room(key, 1, len(payload)))
+        if is_plain:
+            self._writer.set(key, payload[value_at:], 0)
+        else:
+            request = parse(PutRequest, payload)
+            check_put(request)
+            refusal = self._writer.refusal(request)
+            if refusal is None and self._quotas.is_on and not self._has_room([request.key], payload):
+                refusal = finish(self._limits.refusal([request]))
+            if refusal is not None:
+                return refusal
+            response = PutResponse() if wants_answer else None
+            self._writer.put(request, response)
+        revision = self._store.commit()
+        return Written(revision, 0) if is_plain and wants_answer else response
+
+    def _delete_range(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes:
+            return self._alarm_error()
+        request = parse(DeleteRangeRequest, payload)
+        check_delete_range(request)
+        return self._in_steps(self._delete_steps(request, wants_answer))
+
+    def _delete_steps(self, request: DeleteRangeRequest, wants_answer: bool) -> Steps[ApplyResult | None]:
+        response = DeleteRangeResponse() if wants_answer else None
+        yield from self._writer.delete_range(request, response)
+        self._store.commit()
+        return response
+
+    def _txn(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes:
+            return self._alarm_error()
+        update = None if self._cluster.has_no_space else read_puts(payload, UNLIMITED_OPS)
+        if (
+            update is not None
+            and (
+                not update.compared_key
+                or self._store.index.latest(update.compared_key) >> MAIN_SHIFT == update.mod_revision
+            )
+            and self._has_room(update.keys, payload)
+        ):
+            return self._update(update, payload, wants_answer)
+        request = parse(TxnRequest, payload)
+        puts = guarded_puts(request, UNLIMITED_OPS)
+        if puts is None:
+            check_txn(request, UNLIMITED_OPS)
+        if self._cluster.has_no_space and txn_cost(request) > 0:
+            return self._alarm_error()
+        if puts is not None and (
+            not self._quotas.is_on or self._has_room([put.key for put in puts], payload)
+        ):
+            for compare in request.compare:
+                if not holds(self._store, compare):
+                    break
+            else:
+                return self._put_in_txn(puts, wants_answer)
+        return self._in_steps(self._txn_steps(request, wants_answer))
+
+    def _has_room(self, keys: list[bytes], payload: bytes) -> bool:
+        """Whether a request that puts these keys is too far from all quotas to need an exact check."""
+        return not self._quotas.is_on or all(
+            self._limits.has_room(key, len(keys), len(payload)) for key in keys
+        )
+
+    def _update(self, update: Update, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        """Run a transaction that ``read_puts`` has recognized, and whose comparison holds."""
+        bounds = update.value_bounds
+        for number, key in enumerate(update.keys):
+            self._writer.set(key, payload[bounds[2 * number] : bounds[2 * number + 1]], 0)
+        if len(update.keys) > 1:
+            self._store.operations.txns += 1
+        revision = self._store.commit()
+        return Written(revision, len(update.keys)) if wants_answer else None
+
+    def _put_in_txn(self, puts: list[PutRequest], wants_answer: bool) -> ApplyResult | None:
+        """Run a transaction that only puts keys, for example with a lease.
+
+        Uncompiled, the command takes a quarter longer through ``_txn_steps``, and still 12 to 21 % longer if
+        that has no generators.
+        """
+        writer = self._writer
+        for put in puts:
+            refusal = writer.refusal_in_txn(put)
+            if refusal is not None:
+                return refusal
+        self._store.operations.txns += len(puts) > 1
+        if not wants_answer:
+            for put in puts:
+                writer.put(put, None)
+            self._store.commit()
+            return None
+        response = TxnResponse(succeeded=True)
+        for put in puts:
+            writer.put(put, response.responses.add().response_put)
+        response.header.revision = self._store.commit()
+        return response
+
+    def _txn_steps(self, request: TxnRequest, wants_answer: bool) -> Steps[ApplyResult | None]:
+        store = self._store
+        branch = yield from choose_branch(store, request)
+        try:
+            check_branch(store, branch, self._writer.refusal_in_txn)
+        except KvError as refusal:
+            return refusal
+        if self._quotas.is_on and (exceeded := (yield from self._limits.refusal(branch.ops))):
+            return exceeded
+        operations = store.operations
+        before = operations.total
+        if not wants_answer:
+            yield from write_branch(branch, self._writer)
+            operations.txns += operations.total - before > 1
+            store.commit()
+            return None
+        response = TxnResponse()
+        room_bytes = min(max(self._response_room_bytes, MIN_RESPONSE_BYTES), MAX_RESPONSE_BYTES)
+        room_bytes = min(room_bytes, store.answer_limit_bytes)
+        reader = RangeReader(store, room_bytes)
+        yield from execute_branch(store, branch, reader, self._writer, response)
+        self._response_room_bytes -= room_bytes - reader.room_bytes
+        operations.txns += operations.total - before > 1
+        response.header.revision = store.commit()
+        return response if reader.room_bytes >= 0 else ResponseTooLargeError()
+
+    def _compact(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes:
+            return self._alarm_error()
+        self._store.compact(parse(CompactionRequest, payload).revision)
+        self._history.compacted(self._store.writer_compact_revision, self._batch)
+        return CompactionResponse(header=self._header()) if wants_answer else None
+
+    def _lease_grant(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes or self._cluster.has_no_space:
+            return self._alarm_error()
+        request = parse(LeaseGrantRequest, payload)
+        lease = self._lessor.grant(request.ID, request.TTL, self._batch)
+        operations = self._store.operations
+        operations.leases_granted += 1
+        operations.lease_ttl_s.observe(lease.ttl_s)
+        return (
+            LeaseGrantResponse(header=self._header(), ID=lease.id, TTL=lease.ttl_s) if wants_answer else None
+        )
+
+    def _lease_revoke(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes:
+            return self._alarm_error()
+        lease_id = parse(LeaseRevokeRequest, payload).ID
+        if lease_id not in self._lessor:
+            return LeaseNotFoundError()
+        return self._in_steps(self._revoke_steps([lease_id], wants_answer))
+
+    def _lease_revoke_many(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        if self._cluster.refuses_writes:
+            return self._alarm_error()
+        return self._in_steps(self._revoke_steps(decode_lease_ids(payload), wants_answer))
+
+    def _revoke_steps(self, lease_ids: Sequence[int], wants_answer: bool) -> Steps[ApplyResult | None]:
+        store = self._store
+        for lease_id in lease_ids:
+            if lease_id not in self._lessor:
+                continue  # already revoked, by a client or an earlier entry
+            # In the same order on all members.
+            keys = yield from sort_in_steps(self._lessor.revoke(lease_id, self._batch))
+            yield from self._writer.delete(keys)
+            store.operations.leases_revoked += 1
+            store.operations.deletes += len(keys)
+            store.commit()
+        return LeaseRevokeResponse(header=self._header()) if wants_answer else None
+
+    def _lease_checkpoint(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        request = parse(LeaseCheckpointRequest, payload)
+        for checkpoint in request.checkpoints:
+            self._lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, self._batch)
+        return LeaseCheckpointResponse(header=self._header()) if wants_answer else None
+
+    def _header(self) -> ResponseHeader:
+        return ResponseHeader(revision=self._store.writer_revision)
+
+    def _alarm_error(self) -> KvError:
+        if self._cluster.is_corrupt:
+            return CorruptClusterError()
+        return self._following.refusal() if self._cluster.is_following_or_fenced else NoSpaceError()
