@@ -22,7 +22,7 @@ from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.history_records_pb2 import LeaderStamp
 from kvnode.pb.quota_pb2 import QuotaDeleteRequest, QuotaRule, QuotaRules, QuotaSetRequest
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.upkeep.quota_rates import MAX_DELAY_S, Receipt, WriteRates
+from kvnode.server.upkeep.quota_rates import MAX_DEBT_S, MAX_DELAY_S, Receipt, WriteRates
 from kvnode.storage.keyspace import REVISION_PREFIX, revision_key
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine, command
@@ -345,7 +345,9 @@ def test_a_rate_refuses_new_encrypted_objects_but_only_delays_their_updates() ->
     with pytest.raises(QuotaExceededError):
         machine.pace(request)
     compare.mod_revision = 2
-    assert machine.pace(request) == MAX_DELAY_S
+    assert {machine.pace(request) for _ in range(500)} == {MAX_DELAY_S}
+    machine.now_s += MAX_DEBT_S + 1
+    assert machine.pace(put(b"a/2")) == 0
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,9 @@ __all__ = ["Receipt", "WriteRates"]
 BURST_S: Final = 1.0
 #: Refuse a write that would wait longer.  Many clients give up after 5 s, and would never learn the reason.
 MAX_DELAY_S: Final = 3.0
+#: A bucket that is this far ahead is charged no more.  Otherwise the updates that are never refused could
+#: keep new keys out for days after they have stopped.
+MAX_DEBT_S: Final = 60.0
 
 _Bucket = tuple[Rule, bytes]
 
@@ -74,7 +77,10 @@ class WriteRates:
             return 0.0
         delay_s = max(self._delay_s(rule, prefix, request) for rule, prefix in costs)
         for (rule, prefix), size_bytes in costs.items():
-            self._charge(rule, prefix, size_bytes)
+            if self._charge(rule, prefix, 0) > MAX_DEBT_S:
+                success[rule, prefix] = failure[rule, prefix] = 0  # nothing to give back
+            else:
+                self._charge(rule, prefix, size_bytes)
         if receipt is not None:
             receipt.refund = partial(self._refund, success, failure)
         return delay_s
@@ -116,7 +122,9 @@ class WriteRates:
     def _charge(self, rule: Rule, prefix: bytes, size_bytes: int) -> float:
         """Return in how many seconds the bucket's writes are paid for."""
         bucket, now_s = (rule.pattern, prefix, rule.rate), self._now_s()
-        wait_s = max(self._paid_s.get(bucket, -BURST_S) - now_s, -BURST_S) + size_bytes / rule.rate
+        wait_s = max(self._paid_s.get(bucket, -BURST_S) - now_s, -BURST_S)
+        if wait_s <= MAX_DEBT_S or size_bytes < 0:
+            wait_s += size_bytes / rule.rate
         if rule.message.report_only:  # nothing slows the writes, so the debt would grow without end
             wait_s = min(wait_s, MAX_DELAY_S)
         self._paid_s[bucket] = now_s + wait_s
