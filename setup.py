@@ -33,6 +33,7 @@ api/admission api/load/fair_queue api/load/window
 api/catch_up api/gate api/load/cost api/load/flow api/load/usage
 api/services/kv api/services/reading api/services/watch api/services/writing api/token_wait
 apply/applier apply/checks apply/quotas/ledger apply/quotas/limits apply/quotas/rules
+apply/key_commands apply/quotas/sizes
 apply/cluster_commands apply/commands apply/updates apply/writes apply/written base/counting base/pieces
 base/turn lease/lessor mvcc/compaction mvcc/events mvcc/key_blocks mvcc/key_index mvcc/loading mvcc/operations
 mvcc/records mvcc/revision mvcc/rolling mvcc/store mvcc/view mvcc/watch mvcc/watchers mvcc/wire
