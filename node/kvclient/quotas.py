@@ -35,7 +35,7 @@ class QuotaCalls:
     ) -> None:
         """Add a rule, or replace the one with this prefix.  A limit of 0 means none.
 
-        If ``prefix`` ends with ``*/``, each child gets these limits, unless it has a rule of its own.
+        If ``prefix`` ends with ``*/``, each child gets these limits, unless another rule names it.
         A program can name itself as the ``owner``, to recognize its rules later.
         """
         rule = pb.QuotaRule(

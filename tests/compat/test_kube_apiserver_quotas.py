@@ -1,5 +1,7 @@
 """A kube-apiserver on a store with one quota for each kind of resource."""
 
+import base64
+import json
 from pathlib import Path
 
 import pytest
@@ -51,3 +53,32 @@ def test_a_full_kind_tells_why_and_its_objects_with_finalizers_can_be_deleted(tm
             assert client.get(path)[0] == 404
         limit("/registry/configmaps/", "1MB")
         assert create(9)[0] == 201
+
+
+@pytest.mark.nightly
+def test_an_encrypted_object_stops_growing_and_can_still_be_deleted(tmp_path: Path) -> None:
+    provider = {"aescbc": {"keys": [{"name": "test", "secret": base64.b64encode(bytes(32)).decode()}]}}
+    config = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration"}
+    file = tmp_path / "encryption.json"
+    file.write_text(
+        json.dumps(config | {"resources": [{"resources": ["configmaps"], "providers": [provider]}]})
+    )
+    with (
+        ClusterProcesses(tmp_path) as store,
+        running_api_server(store.endpoints, [f"--encryption-provider-config={file}"]) as api,
+    ):
+        path, limit = f"{CONFIG_MAPS}/junk", ("quota", "set", "/registry/configmaps/default/")
+
+        def patch(**fields: object) -> int:
+            return api.request("PATCH", path, fields, MERGE)[0]
+
+        metadata = {"name": "junk", "finalizers": ["example.com/keep"]}
+        assert api.request("POST", CONFIG_MAPS, {"metadata": metadata})[0] == 201
+        assert call_kvctl(store.endpoints, *limit, "--max-bytes", "1").code == 0
+        codes = [patch(data={"a": "x" * size}) for size in range(200, 10_000, 200)]
+        assert (codes[0], codes[-1]) == (200, 500)
+        assert call_kvctl(store.endpoints, *limit, "--max-bytes-per-second", "1").code == 0
+        assert patch(data={"b": "uses up the rate"}) == 200
+        assert api.request("DELETE", path, {"propagationPolicy": "Foreground"})[0] == 200
+        assert patch(metadata={"finalizers": None}) == 200
+        assert api.request("GET", path)[0] == 404

@@ -32,7 +32,7 @@ class QuotaRule(_message.Message):
     REPORT_ONLY_FIELD_NUMBER: _builtins.int
     OWNER_FIELD_NUMBER: _builtins.int
     prefix: _builtins.bytes
-    """If it ends with "*/", each child has these limits, unless it has a rule of its own.  "*/*/" means each
+    """If it ends with "*/", each child has these limits, unless another rule names it.  "*/*/" means each
     grandchild.  Empty for all keys.
     """
     max_keys: _builtins.int
