@@ -85,6 +85,12 @@ def test_on_openshift_the_user_is_not_set(api, user):
     assert deployment["spec"]["template"]["spec"]["securityContext"].get("runAsUser") == user
 
 
+def test_an_operator_has_minutes_to_start():
+    (deployment,) = of_kind(render(), "Deployment")
+    probe = deployment["spec"]["template"]["spec"]["containers"][0]["startupProbe"]
+    assert probe["periodSeconds"] * probe["failureThreshold"] >= 300
+
+
 def test_pods_meet_the_restricted_standard():
     documents = render()
     specs = [document["spec"]["template"]["spec"] for document in of_kind(documents, "Deployment")]

@@ -67,6 +67,12 @@ spec:
           ports:
             - name: http
               containerPort: 8080
+          # On a full node, a start with only the requested CPU outlasts the liveness probe.
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 600
           # Fails if the process doesn't respond, or if a pass over a cluster takes more than two minutes.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
