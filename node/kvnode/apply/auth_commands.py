@@ -125,15 +125,11 @@ class AuthCommands:
             CommandKind.ROLE_REVOKE_PERMISSION: self._role_revoke_permission,
         }
         self._checks: dict[int, Callable[[Caller, bytes], None]] = {
-            CommandKind.PUT: lambda caller, payload: permissions.check_put(
-                caller, parse(pb.PutRequest, payload)
-            ),
+            CommandKind.PUT: permissions.check_encoded_put,
             CommandKind.DELETE_RANGE: lambda caller, payload: permissions.check_delete_range(
                 caller, parse(pb.DeleteRangeRequest, payload)
             ),
-            CommandKind.TXN: lambda caller, payload: permissions.check_txn(
-                caller, parse(pb.TxnRequest, payload)
-            ),
+            CommandKind.TXN: permissions.check_encoded_txn,
             CommandKind.LEASE_REVOKE: lambda caller, payload: permissions.check_lease_write(
                 caller, parse(pb.LeaseRevokeRequest, payload).ID
             ),

@@ -7,6 +7,9 @@ the result of comparisons with keys that the caller may not read.
 
 from collections.abc import Container, Iterable
 
+from kvnode.apply.checks import UNLIMITED_OPS
+from kvnode.apply.commands import parse
+from kvnode.apply.updates import read_put, read_puts
 from kvnode.auth.caller import Caller
 from kvnode.auth.store import AuthStore
 from kvnode.lease.lessor import Lessor
@@ -50,6 +53,23 @@ class Permissions:
     def check_txn(self, caller: Caller, request: TxnRequest) -> None:
         """Comparing needs read permission; each operation of either branch needs what it needs by itself."""
         self._check_txn(caller, request, set())
+
+    def check_encoded_put(self, caller: Caller, payload: bytes) -> None:
+        """Like ``check_put``, but doesn't parse a plain put."""
+        if key := read_put(payload)[0]:
+            self._auth.check_write(caller, key)
+        else:
+            self.check_put(caller, parse(PutRequest, payload))
+
+    def check_encoded_txn(self, caller: Caller, payload: bytes) -> None:
+        """Like ``check_txn``, but doesn't parse a transaction of plain puts."""
+        update = read_puts(payload, UNLIMITED_OPS)
+        if update is None:
+            self.check_txn(caller, parse(TxnRequest, payload))
+            return
+        if update.compared_key:  # the other branch reads at most this key
+            self._auth.check_read(caller, update.compared_key)
+        self._auth.check_write_keys(caller, update.keys)
 
     def _check_txn(self, caller: Caller, request: TxnRequest, leases: set[int]) -> None:
         for compare in request.compare:
