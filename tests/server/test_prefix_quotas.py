@@ -4,9 +4,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from kvclient import Credentials, QuotaExceededError, prefix, sync
+from kvclient import Credentials, LeaseNotFoundError, QuotaExceededError, prefix, sync
 from kvclient.aio import Client
-from kvclient.txn import op_put
+from kvclient.txn import compare_create, op_put
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses, wait_until
 
@@ -60,6 +60,10 @@ async def test_a_user_is_held_to_its_rate_and_sees_only_its_own_usage(tmp_path: 
             await root.quotas.set("*/", max_keys=4, max_bytes_per_second=1, owner="KVUser other")
             assert (await root.quotas.usage()).usages[0].rule.owner == "KVUser other"
         async with Client(cluster.endpoints, credentials=Credentials("app", "pw"), timeout_s=60) as client:
+            # Writes that fail use up no rate.
+            await client.txn([compare_create("app/1", ">", 0)], [op_put("app/1", bytes(10_000))])
+            with pytest.raises(LeaseNotFoundError):
+                await client.put("app/1", bytes(10_000), lease_id=7)
             await client.put("app/1", bytes(10_000))
             with pytest.raises(QuotaExceededError, match="1 bytes per second") as refused:
                 await client.put("app/2", "v")
