@@ -196,6 +196,8 @@ async def test_the_site_notices_a_status_that_flatters() -> None:
         (drills.lose_namespace, "PredecessorArchive"),
         (drills.restore_from_old_manifest, "NewerArchive"),
         (drills.restore_by_itself, "AllGood"),
+        (drills.force_switch, "AllGood"),
+        (drills.meet_twin, "AllGood"),
     ],
 )
 async def test_after_a_lost_namespace_all_is_good_only_with_the_newest_data(drill: Any, reason: str) -> None:

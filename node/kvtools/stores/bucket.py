@@ -208,5 +208,7 @@ def _explain(url: str, verb: str, error: Exception) -> StoreError:
     is_about_file = verb in ("read", "deleted") and not re.search("NoSuchBucket|ContainerNotFound", cause)
     if isinstance(error, FileNotFoundError) and is_about_file:
         return MissingError(f"{url} does not exist")
-    kind = DeniedError if isinstance(error, PermissionDeniedError | UnauthenticatedError) else StoreError
+    # obstore gives a refused listing no type.
+    is_denied = isinstance(error, PermissionDeniedError | UnauthenticatedError) or "status: 403," in details
+    kind = DeniedError if is_denied else StoreError
     return kind(f"{url} can't be {verb}: {cause}")

@@ -18,21 +18,19 @@ from typing import Final
 from aiohttp import web
 from kvclient import KvClientError, TlsConfig
 from kvclient.aio import Client
-from kvnode.pb.history_pb2 import Lineage
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Catalog
-from kvtools.backup.jobs import retry
 from kvtools.backup.verify import remove_leftovers
-from kvtools.changes.continuity import history_of
-from kvtools.changes.errors import BackupError, ForeignArchiveError
+from kvtools.changes.errors import BackupError
 from kvtools.changes.reader import current, now_ms
 from kvtools.changes.threads import in_thread, until_one_fails
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.fences import record_fences
-from kvoperator.agent.succession import left_behind
+from kvoperator.agent.survey import Survey
+from kvoperator.agent.takeovers import record_takeover
 from kvoperator.clients.tls import client_config
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 
@@ -45,10 +43,6 @@ _RETRY_S: Final = 2.0
 _PATIENCE_S: Final = 10.0
 """An election or a member's restart makes a job fail for a shorter time, which isn't worth a report."""
 _MAX_ERROR: Final = 1024
-_SURVEY_S: Final = 3600.0
-"""A look at the other archives of the cluster's name costs one request for 1,000 files."""
-_SURVEY_RETRY_S: Final = 30.0
-_SHOWN_OTHERS: Final = 10
 
 
 @contextmanager
@@ -86,9 +80,7 @@ class ArchiverService:
         self._archiver: Archiver | None = None
         self._location = self._request = self._start_error = ""
         self._started_ms = now_ms()
-        self._ignored = ignored
-        self._others: dict[str, str] | None = None
-        self._is_restored = False
+        self._survey = Survey(client, cluster_id, target, options, ignored)
         self._failing_since_s: dict[str, float] = {}
         self._listed: tuple[Catalog, ArchiverReport, int | None] | None = None
         """The last listing, its window, and the count of gaps then; None if the listing ends with a gap."""
@@ -127,29 +119,11 @@ class ArchiverService:
         archive = Archive(open_store(self._location, self._options), self._key)
         archiver = self._archiver = Archiver(self._client, archive, self._settings)
         archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
-        jobs = [archiver.run(), self._follow_requests(archiver), self._survey(archiver)]
+        jobs = [archiver.run(), self._follow_requests(archiver), self._survey.run(archiver.status)]
+        jobs += [self._survey.watch_standbys(), record_takeover(self._client, self._survey.marks)]
         if self._settings.is_continuous:
             jobs.append(record_fences(self._client, archive.store, archiver.status))
         await until_one_fails(*jobs)
-
-    async def _survey(self, archiver: Archiver) -> None:
-        while True:
-            await retry(archiver.status, "listing of other archives", self._find_others, _SURVEY_RETRY_S)
-            await asyncio.sleep(_SURVEY_S)
-
-    async def _find_others(self) -> None:
-        status = await history_of(self._client)
-        lineage = status.lineage if status else Lineage()
-        parent, _, folder = self._target.rpartition("/")
-        store = open_store(parent, self._options)
-        try:
-            found = await in_thread(
-                lambda: left_behind(store, folder, self._cluster_id, lineage, self._ignored)
-            )
-        except ForeignArchiveError as error:
-            raise BackupError(str(error)) from error  # another folder's fault must not stop these backups
-        self._others = {one.name: str(one) for one in found[:_SHOWN_OTHERS]}
-        self._is_restored = lineage.parent_id != 0
 
     async def _prepare(self) -> str:
         """Check that the right cluster answers, and return the last folder in use."""
@@ -191,7 +165,7 @@ class ArchiverService:
         }
         if self._archiver is None or (catalog := self._archiver.status.catalog) is None:
             return ArchiverReport(errors=errors)
-        if self._others is None and not errors:
+        if self._survey.found is None and not errors:
             return ArchiverReport()  # or the cluster would look well beside its predecessor's archive
         status, is_continuous = self._archiver.status, self._settings.is_continuous
         if self._listed is None or self._listed[0] is not catalog:
@@ -210,6 +184,7 @@ class ArchiverService:
                 due_ms=self._settings.schedule.due_ms(newest.time_ms),
             )
         lag_ms = status.clock.now_ms() - found.latest_ms if found.snapshots else now_ms() - self._started_ms
+        others = self._survey.found or ArchiverReport()
         return replace(
             found,
             generation=catalog.generation,
@@ -218,8 +193,11 @@ class ArchiverService:
             unproven=[(first, last, reason.value) for first, last, reason in status.unproven],
             lag_ms=max(0, lag_ms) if is_continuous else 0,
             request=self._request if found.snapshots else "",
-            other_archives=self._others or {},
-            is_restored=self._is_restored,
+            other_archives=others.other_archives,
+            is_restored=others.is_restored,
+            predecessors=others.predecessors,
+            successors=others.successors,
+            standbys=others.standbys,
             errors=errors,
         )
 

@@ -107,6 +107,12 @@ def _add_restore(commands: _Commands) -> argparse.ArgumentParser:
     restore.add_argument(
         "--quiet-seconds", type=float, default=_QUIET_S, help="with --newest: how long no archive may grow"
     )
+    restore.add_argument(
+        "--taken-over", action="append", default=[], help="with --newest: digest of a cluster ID to refuse"
+    )
+    restore.add_argument(
+        "--ignore-standby", action="append", default=[], help="with --newest: a promotion to disregard"
+    )
     restore.add_argument("--in-place", metavar="POD", help="restore beside this pod's data, for swap")
     restore.add_argument("--cluster-id", default="0", help="with --in-place: the cluster to save first")
     restore.add_argument("--history", help="with --in-place: the archive in the source to restore from")
@@ -236,6 +242,7 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
 
     from kvoperator.agent import in_place
     from kvoperator.agent.restore import RestoreArguments, restore_archive, restore_newest, restore_snapshot
+    from kvoperator.agent.takeovers import Standbys, TakeoverMarks
 
     if os.environ.get(INITIAL_STATE) == "existing" and not args.in_place:
         # Init containers run again when a node restarts. If the volume was lost, a second restore would give
@@ -268,7 +275,12 @@ def _restore(args: argparse.Namespace) -> dict[str, Any]:
     if args.newest:
         store = open_store(args.source, options)
         newest = partial(
-            restore_newest, store, ignored=args.ignore, quiet_s=args.quiet_seconds, had_data=args.had_data
+            restore_newest,
+            store,
+            ignored=args.ignore,
+            standbys=Standbys(TakeoverMarks(args.source, options), args.ignore_standby, args.taken_over),
+            quiet_s=args.quiet_seconds,
+            had_data=args.had_data,
         )
         return in_place.beside_data(arguments, newest) if args.in_place else newest(arguments)
     if args.archive:

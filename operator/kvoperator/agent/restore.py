@@ -26,7 +26,8 @@ from kvoperator.agent.access import admit_operator
 from kvoperator.agent.archives import History, Listing, find_history
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.places import Place
-from kvoperator.agent.succession import first_revision, newest_history, quiet_listing
+from kvoperator.agent.succession import first_revision, newest_history, quiet_listing, require_unchanged
+from kvoperator.agent.takeovers import Standbys
 from kvoperator.model.restore import Access, age_text
 
 __all__ = [
@@ -147,14 +148,27 @@ def restore_archive(
 
 
 def restore_newest(
-    store: Store, arguments: RestoreArguments, ignored: Collection[str], *, quiet_s: float, had_data: bool
+    store: Store,
+    arguments: RestoreArguments,
+    ignored: Collection[str],
+    *,
+    standbys: Standbys,
+    quiet_s: float,
+    had_data: bool,
 ) -> dict[str, object]:
     """Like `restore_snapshot`, for the newest history in a store. If that is empty, this creates nothing."""
 
     def restore(staging: Path) -> dict[str, object]:
         listing = quiet_listing(store, ignored, quiet_s)
         if (history := newest_history(listing, ignored)) is not None:
-            return restore_as_successor(listing, history, Point(), staging, arguments)
+            former = history.catalog.cluster_id or 0
+            cluster_ids = {former, *listing.predecessors(former)}
+            standbys.require_none(cluster_ids)
+            result = restore_as_successor(listing, history, Point(), staging, arguments)
+            # A large restore takes long enough for a silent cluster to come back, or for a promotion.
+            require_unchanged(listing, ignored)
+            standbys.require_none(cluster_ids)
+            return result
         if had_data:
             raise AgentError(f"this cluster had data, but there is no backup in {store}")
         return {"skipped": f"there is no backup in {store}, so the cluster begins empty"}

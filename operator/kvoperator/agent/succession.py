@@ -12,7 +12,7 @@ from kvoperator.agent.archives import History, Listing, choices
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.fences import fence_mark
 
-__all__ = ["first_revision", "left_behind", "newest_history", "quiet_listing"]
+__all__ = ["first_revision", "left_behind", "newest_history", "quiet_listing", "require_unchanged"]
 
 logger = logging.getLogger(__name__)
 
@@ -27,15 +27,21 @@ _HOW_TO_IGNORE: Final = "add its name to spec.backup.ignoredArchives"
 
 def quiet_listing(store: Store, ignored: Collection[str], quiet_s: float) -> Listing:
     """List the archives. Raises AgentError if one of them grows within ``quiet_s``."""
-
-    def end(history: History) -> tuple[str, int, int]:
-        return history.name, history.catalog.last_number, history.end_ms
-
     before = Listing(store)
     if time() - before.modified_s > _SKEW_S or all(one.is_named(ignored) for one in before.histories):
         return before
     logger.info("watching %s for %.0f s, to see whether its cluster still runs", store, quiet_s)
     sleep(quiet_s)
+    return require_unchanged(before, ignored)
+
+
+def require_unchanged(before: Listing, ignored: Collection[str]) -> Listing:
+    """List the archives again. Raises AgentError if one of them has grown."""
+
+    def end(history: History) -> tuple[str, int, int]:
+        return history.name, history.catalog.last_number, history.end_ms
+
+    store = before.store
     after, ends = Listing(store), set(map(end, before.histories))
     for one in after.histories:
         if end(one) not in ends and not one.is_named(ignored):
@@ -86,13 +92,12 @@ def first_revision(listing: Listing, present: int = 0) -> int:
 
 
 def left_behind(
-    store: Store, folder: str, cluster_id: int, lineage: Lineage, ignored: Collection[str]
+    listing: Listing, folder: str, cluster_id: int, lineage: Lineage, ignored: Collection[str]
 ) -> list[History]:
     """The archives of other clusters with writes that the running one isn't known to have.
 
     This marks the archive from whose end it was restored, because a recovery changes its lineage.
     """
-    listing = Listing(store)
 
     def others() -> list[History]:
         return [one for one in listing.unreplaced(ignored, folder) if one.catalog.cluster_id != cluster_id]

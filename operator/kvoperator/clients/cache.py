@@ -111,6 +111,10 @@ class Cache:
             for feed in self.feeds.values():
                 group.create_task(feed.run(self.was_interrupted.set))
 
+    def everywhere(self, resource: ResourceType) -> Sequence[Manifest]:
+        """The known objects of this type in all namespaces."""
+        return [obj for (kind, _), feed in self._all.items() if kind is resource for obj in feed.known()]
+
     def report_all(self, resource: ResourceType) -> None:
         """Report each object of this type as changed."""
         for (kind, _), feed in self._all.items():

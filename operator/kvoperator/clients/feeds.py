@@ -124,8 +124,11 @@ class Feed:
         found = (self._objects[key] for key in self._objects.keys_of(namespace, stem))
         return [obj for obj in found if has_labels(obj, labels)]
 
+    def known(self) -> tuple[Manifest, ...]:
+        return tuple(self._objects.values())
+
     def report_all(self) -> None:
-        for obj in list(self._objects.values()):
+        for obj in self.known():
             self._on_change(self._resource, obj)
 
     def learn(self, obj: Manifest) -> None:

@@ -63,6 +63,7 @@ class _Following:
         return FollowReport(
             stage=Stage[FollowState.Phase.Name(state.phase)],
             revision=found.header.revision,
+            source_id=state.source_id,
             source_revision=found.source_revision,
             lag_s=found.lag_s,
             is_lag_known=control.is_lag_known(found),

@@ -48,6 +48,7 @@ from kvoperator.model.observed import Observed
 from kvoperator.model.reading import SpecError
 from kvoperator.model.risk import unchecked
 from kvoperator.model.spec import parse_cluster_spec
+from kvoperator.model.standbys import takeovers_among
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["ClusterReconciler"]
@@ -156,7 +157,12 @@ class _Pass:
         tools.metrics.show_expiries(
             self._namespace, self._name, certificates.expiries_s if certificates else {}
         )
-        observed = replace(observed, operator_namespace=tools.operator_namespace, certificates=certificates)
+        observed = replace(
+            observed,
+            operator_namespace=tools.operator_namespace,
+            certificates=certificates,
+            takeovers=takeovers_among(tools.cache.everywhere(CLUSTERS), cluster),
+        )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
         observed = await self._memory.warnings.add_to(observed, spec)

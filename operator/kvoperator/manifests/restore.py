@@ -11,6 +11,7 @@ from kvoperator.model.backup import BackupSpec
 from kvoperator.model.places import RestoreSpec, below
 from kvoperator.model.restore import Access, Phase, Progress, parse_request
 from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.standbys import Takeover, source_digest
 
 __all__ = ["Founder", "Restorer"]
 
@@ -57,6 +58,8 @@ class Founder:
     data_dir: str
     data_mount: Manifest
     env: Sequence[Manifest]
+    takeovers: Sequence[Takeover] = ()
+    ignored_standbys: Sequence[str] = ()
 
     def from_bootstrap(self, wanted: RestoreSpec, storage: AgentStorage, sha256: str | None) -> Restorer:
         args = _flags(bump_revision=wanted.bump_revision)
@@ -69,7 +72,7 @@ class Founder:
         place = below(backup.target, self.folder)
         # It writes only an empty file. The member must start again even if the Secrets are gone.
         storage = replace(storage_of(place, is_read_only=False), env=storage_of(place, is_read_only=True).env)
-        return Restorer([self._restore(storage, _newest(backup, had_data))], storage.volumes, backup)
+        return Restorer([self._restore(storage, self._newest(backup, had_data))], storage.volumes, backup)
 
     def in_place(self, progress: Progress) -> Restorer:
         if progress.phase is Phase.SWAPPING:
@@ -77,7 +80,7 @@ class Founder:
             return Restorer([self._container(restore.SWAP_CONTAINER, "swap", args)], step=progress.phase)
         if progress.phase is not Phase.PREPARING or (backup := self.spec.backup) is None:
             return Restorer()
-        args = _newest(backup, had_data=True)
+        args = self._newest(backup, had_data=True)
         if progress.request:
             asked = parse_request(progress.request)
             args = _flags(cluster_id=asked.cluster_id, time=asked.time, revision=asked.revision)
@@ -90,6 +93,14 @@ class Founder:
         # No member may run on the data once it is saved.
         hold = {**self._container(restore.HOLD_CONTAINER, "", ["3650d"]), "command": ["sleep"]}
         return Restorer([prepare, hold], storage.volumes, backup, progress.phase)
+
+    def _newest(self, backup: BackupSpec, had_data: bool) -> list[str]:
+        return [
+            *_flags(newest=True, had_data=had_data),
+            *(f"--ignore={one}" for one in backup.ignored_archives),
+            *(f"--taken-over={source_digest(one.source_id)}" for one in self.takeovers),
+            *(f"--ignore-standby={one}" for one in self.ignored_standbys),
+        ]
 
     def _restore(self, storage: AgentStorage, more: Sequence[str]) -> Manifest:
         args = _flags(
@@ -129,10 +140,6 @@ def _flags(**values: object) -> list[str]:
     """The flags of the values that are set."""
     given = {name.replace("_", "-"): value for name, value in values.items() if value}
     return [f"--{name}" if value is True else f"--{name}={value}" for name, value in given.items()]
-
-
-def _newest(backup: BackupSpec, had_data: bool) -> list[str]:
-    return [*_flags(newest=True, had_data=had_data), *(f"--ignore={one}" for one in backup.ignored_archives)]
 
 
 def _access_env(spec: ClusterSpec) -> list[Manifest]:

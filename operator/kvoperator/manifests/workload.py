@@ -29,6 +29,7 @@ from kvoperator.model.observed import Role
 from kvoperator.model.restore import Progress
 from kvoperator.model.serving import DRAIN_S, LABEL_SERVING, SERVING
 from kvoperator.model.spec import AntiAffinity, ClusterSpec
+from kvoperator.model.standbys import Takeover
 from kvoperator.model.status import Images
 from kvoperator.model.transport import Side, Transport
 from kvoperator.model.users import AWAITED_ROLE_VARIABLE
@@ -83,6 +84,8 @@ class WorkloadInputs:
     restore: AgentStorage | None = None
     restore_sha256: str | None = None
     in_place: Progress | None = None
+    takeovers: tuple[Takeover, ...] = ()
+    ignored_standbys: tuple[str, ...] = ()
     had_data: bool = False
     """The KVCluster comes from a backup of one that was founded, so it must not begin empty."""
 
@@ -427,6 +430,8 @@ def _restorer(inputs: WorkloadInputs) -> Restorer:
         data_dir=_DATA_DIR,
         data_mount={"name": "data", "mountPath": _DATA_MOUNT},
         env=[_from_field("POD_NAME", "metadata.name") if inputs.in_place else _initial_state()],
+        takeovers=inputs.takeovers,
+        ignored_standbys=inputs.ignored_standbys,
     )
     if inputs.in_place is not None:
         return founder.in_place(inputs.in_place)

@@ -35,5 +35,11 @@ class ArchiverReport:
     other_archives: dict[str, str] = field(default_factory=dict)
     """Name and description of each archive of the cluster's name that it doesn't continue, newest first."""
     is_restored: bool = False
+    predecessors: list[int] = field(default_factory=list)
+    """The IDs of the clusters whose place this one has taken."""
+    successors: list[str] = field(default_factory=list)
+    """The other archives whose clusters have taken this one's place."""
+    standbys: list[str] = field(default_factory=list)
+    """NAMESPACE/NAME of each standby that has taken over from this cluster or a predecessor."""
     errors: dict[str, str] = field(default_factory=dict)
     """The error of each job that keeps failing."""

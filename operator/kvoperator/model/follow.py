@@ -86,6 +86,7 @@ class FollowReport:
 
     stage: Stage
     revision: int = 1
+    source_id: int = 0
     source_revision: int = 0
     lag_s: float = 0.0
     is_lag_known: bool = True

@@ -13,6 +13,7 @@ from kvoperator.model.causes import Cause
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.restore import Progress, RestoreRun
+from kvoperator.model.standbys import Takeover
 from kvoperator.model.status import Images, PreviousStatus
 from kvoperator.model.transport import ObservedTls, Transport
 from kvoperator.model.upgrade import UpgradeFacts
@@ -329,6 +330,8 @@ class Observed:
     member_problem: str = ""
     """Why the members could not be asked or did not answer, such as a missing Secret."""
     lacks_secret: bool = False
+    takeovers: tuple[Takeover, ...] = ()
+    """Of any source: a cluster without volumes doesn't know its former ID."""
     upgrade_facts: UpgradeFacts = field(default_factory=UpgradeFacts)
     snapshot_source: SnapshotSource | None = None
     tls: ObservedTls = field(default_factory=ObservedTls)

@@ -19,6 +19,7 @@ __all__ = [
     "ARCHIVE_CONDITION",
     "HOLD_CONTAINER",
     "RESTORE_CONTAINER",
+    "SOLE_WRITER_CONDITION",
     "SWAP_CONTAINER",
     "Access",
     "Failure",
@@ -40,6 +41,7 @@ ANNOTATION_RESTORE_STEP: Final = f"{GROUP}/restore-step"
 ANNOTATION_BORROWS_IDENTITY: Final = f"{GROUP}/borrows-identity"
 """On a member's pod that has the archiver's service account or labels. It is replaced after the restore."""
 ARCHIVE_CONDITION: Final = "ArchiveContinued"
+SOLE_WRITER_CONDITION: Final = "SoleWriter"
 RESTORE_CONTAINER: Final = "restore"
 HOLD_CONTAINER: Final = "restore-hold"
 SWAP_CONTAINER: Final = "restore-swap"

@@ -14,15 +14,19 @@ from typing import Any
 import pytest
 from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError, CompactedError
+from kvclient.follow import control
 from kvclient.tokens import Credentials
-from kvoperator.agent import succession
+from kvnode.pb.follow_pb2 import FollowRequest, FollowState
+from kvoperator.agent import restore, succession, survey
 from kvoperator.agent.archiver import ArchiverService
 from kvoperator.agent.main import add_commands
+from kvoperator.agent.takeovers import TakeoverMarks
 from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.restore import Founder, Restorer
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.restore import Phase, Progress
 from kvoperator.model.spec import parse_cluster_spec
+from kvoperator.model.standbys import Takeover
 from kvtest.buckets import mock_bucket, use_dummy_credentials
 from kvtest.ports import free_port
 from kvtest.processes import MemberProcess, wait_until
@@ -46,6 +50,7 @@ class Site:
         self.folder, self.archives, self.key = folder, folder / "apps/demo", Key.generate()
         self.password, self.members = "", list[MemberProcess]()
         self.starts = 0
+        self.standbys: dict[str, Any] = {}
         self.lose()
 
     def lose(self) -> None:
@@ -67,6 +72,7 @@ class Site:
             data_dir=str(self.member.data_dir),
             data_mount={},
             env=[],
+            **self.standbys,
         )
 
     def run(self, restorer: Restorer) -> Result:
@@ -127,7 +133,7 @@ class Site:
     @asynccontextmanager
     async def archiving(self, client: Client) -> AsyncIterator[ArchiverReport]:
         """Yield the first report. At the end, all writes are archived."""
-        service = ArchiverService(
+        service = self.service = ArchiverService(
             client,
             int(self.cluster_id, 16),
             f"file://{self.archives}/{self.cluster_id}",
@@ -210,6 +216,9 @@ async def test_a_store_in_doubt_is_not_an_empty_one(site: Site, monkeypatch: pyt
         assert "absent" in site.newest(backup={"target": target})["error"]
         target["s3"]["bucket"] = "backups"
         assert "skipped" in site.newest(backup={"target": target})
+        bucket.listable = "apps/demo"
+        options = StoreOptions(endpoint=bucket.url, addressing_style="path")
+        assert TakeoverMarks("s3://backups/apps/demo", options).standbys_of({1}) == []
         bucket.files["apps/demo/monday.snapshot"] = b"data"
         assert "monday.snapshot" in site.newest(backup={"target": target})["error"]
 
@@ -218,6 +227,10 @@ async def test_a_store_in_doubt_is_not_an_empty_one(site: Site, monkeypatch: pyt
     late = segment.rename(site.folder / "late")
     with monkeypatch.context() as patch:
         patch.setattr(succession, "sleep", lambda _: late.rename(segment))
+        assert "still being written" in site.newest()["error"]
+    segment.rename(late)
+    with monkeypatch.context() as patch:  # now it grows during the restore
+        patch.setattr(restore, "age_text", lambda _: late.rename(segment))
         assert "still being written" in site.newest()["error"]
     shutil.rmtree(next(site.archives.glob("*/*/snapshots")))
     assert "no snapshot" in site.newest()["error"]
@@ -334,5 +347,53 @@ async def test_a_twin_that_was_taken_for_lost_is_not_dropped_at_the_next_disaste
     for site.member in (twin, successor):
         report = await site.live("of one only")
         assert len(report.other_archives) == 1
+        assert report.successors == (list(report.other_archives) if site.cluster_id == twin_id else [])
     assert twin_id in site.newest()["error"]
     assert site.newest(backup={"ignoredArchives": [twin_id]})["archive"].endswith(site.cluster_id)
+
+
+async def test_an_archiver_looks_for_a_successor_after_a_silence(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.live("before")
+    site.newest()
+    await site.live()
+    successor = site.archives / site.cluster_id
+    hidden, site.member = successor.rename(site.folder / "hidden"), site.members[0]
+    monkeypatch.setattr(survey, "_SHORTEST_PAUSE_S", 3600)
+    async with site.serving() as client, site.archiving(client) as report:
+        assert not report.successors
+        hidden.rename(successor)
+        monkeypatch.setattr(survey, "_SILENCE_S", 0)
+        await client.put("key", "after")
+        await asyncio.to_thread(
+            wait_until, lambda: site.service.report().successors == [successor.name], what="noticed"
+        )
+
+
+async def test_a_forced_switch_keeps_the_source_from_coming_back(site: Site) -> None:
+    await site.live("old")
+    source_id, archives = int(site.cluster_id, 16), site.archives
+    site.standbys = {"takeovers": [Takeover(source_id, "apps/standby")]}
+    for result in (site.newest(), site.step(Phase.PREPARING)):
+        assert f"sourceClusterID {source_id:x} has taken over" in result["error"]
+
+    # Now the operator sees only a stranger's standby, and the target alone knows of this one.
+    site.standbys, site.archives = {"takeovers": [Takeover(1, "other/one")]}, site.folder / "apps/standby"
+    async with site.serving() as client:
+        wanted = FollowState(source_id=source_id, follower=1, attempt=1)
+        await control.step(client, FollowRequest(step=FollowRequest.ATTACH, attach=wanted))
+        await control.step(client, FollowRequest(step=FollowRequest.END_FILL, attempt=1, revision=1))
+        await control.force_switch(client)
+        async with site.archiving(client):
+            mark = site.folder / f"_takeovers/{source_id:x}/apps/standby"
+            await asyncio.to_thread(wait_until, mark.exists, what="noted")
+    site.archives = archives
+    site.lose()
+    assert "the standby apps/standby has taken over" in site.newest()["error"]
+    assert not site.member.data_dir.exists()
+
+    site.standbys["ignored_standbys"] = ["apps/standby"]
+    assert site.newest()["revision"]
+    report = await site.live()
+    assert (report.predecessors, report.standbys) == ([source_id], ["apps/standby"])

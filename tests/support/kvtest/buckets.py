@@ -46,6 +46,8 @@ class MockBucket(ThreadingHTTPServer):
     is_locked = False
     """Object Lock: uploads need a checksum, and nothing can be deleted."""
     may_list = True
+    listable = ""
+    """Listings outside this prefix are denied."""
     region = "us-east-1"
     cut_after = 0
     """If set, each download breaks after so many bytes."""
@@ -112,6 +114,9 @@ class _Handler(BaseHTTPRequestHandler):
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve  # noqa: N815
 
     def list(self, query: dict[str, str]) -> None:
+        if not query.get("prefix", "").startswith(self.server.listable):
+            self.refuse(403, "AccessDenied")
+            return
         blob = "<Blob><Name>{}</Name><Properties><Content-Length>{}</Content-Length><Content-Type/>"
         blob += f"<Last-Modified>{_DATE}</Last-Modified></Properties></Blob>"
         item = "<Contents><Key>{}</Key><Size>{}</Size>"

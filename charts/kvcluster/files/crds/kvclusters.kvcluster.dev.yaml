@@ -2123,6 +2123,9 @@ spec:
                       format: date-time
                       description: >-
                         The cluster has all that the source had at this time. It is missing while the cluster keeps up.
+                    sourceClusterID:
+                      type: string
+                      description: After the promotion, the ID of the cluster from which this one has taken over.
                     switchGeneration:
                       type: integer
                       format: int64

@@ -15,7 +15,7 @@ from kvoperator.model.messages import shortened
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.quotas import QuotasCondition
 from kvoperator.model.readers import ReadersCondition
-from kvoperator.model.restore import ARCHIVE_CONDITION
+from kvoperator.model.restore import ARCHIVE_CONDITION, SOLE_WRITER_CONDITION
 from kvoperator.model.status import from_timestamp
 from kvoperator.model.units import UnitsCondition
 from kvoperator.model.users import UsersCondition, UsersReason
@@ -32,6 +32,7 @@ _WARNINGS: Final = frozenset(
         *UsersCondition,
         BACKUP_CONDITION,
         ARCHIVE_CONDITION,
+        SOLE_WRITER_CONDITION,
     }
 )
 """While only conditions of these types are False, the cluster stays Ready, but with their reason."""
@@ -66,7 +67,8 @@ class _Found(NamedTuple):
 def with_cause(context: Context, ready: Condition, of_lanes: Sequence[Condition]) -> Condition:
     """Ready is never AllGood while a condition of a lane is False, except for Following after a promotion."""
     unwell = [one for one in of_lanes if one.status == "False" and one.reason != FollowReason.PROMOTED]
-    unwell.sort(key=lambda one: one.type == ConsentCondition.ISSUER)  # it must not hide a failing backup
+    # Nothing must hide a second writer, and missing consent must not hide a failing backup.
+    unwell.sort(key=lambda one: (one.type != SOLE_WRITER_CONDITION, one.type == ConsentCondition.ISSUER))
     problems = [one for one in unwell if one.type not in _WARNINGS or one.reason == UsersReason.CLOSED]
     faults = context.observed.certificates.faults if context.observed.certificates else ()
     causes = [_Found(one.reason.value, one.message) for one in faults]

@@ -56,6 +56,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ChildKind, Observed
 from kvoperator.model.snapshot import file_of_uri
 from kvoperator.model.spec import ClusterSpec, S3Object, VolumeFile
+from kvoperator.model.standbys import ignored_standbys
 from kvoperator.model.status import ClusterStatus
 
 __all__ = ["Plan", "context_of", "plan"]
@@ -285,6 +286,8 @@ def context_of(
         recovery_started_s=int(observed.status.operation.started_s) if observed.status.operation else 0,
         restore=None if source is None else storage_of(source, is_read_only=True),
         restore_sha256=sha256,
+        takeovers=observed.takeovers,
+        ignored_standbys=tuple(ignored_standbys(observed.annotations)),
         had_data=ownership.former_id(observed) is not None,
     )
     if (progress := observed.active_restore) is not None:

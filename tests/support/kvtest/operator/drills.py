@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvoperator.clients.kube import CLAIMS, PODS, SECRETS, USERS
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, USERS
 from kvoperator.model import names
+from kvoperator.model.standbys import ANNOTATION_IGNORED_STANDBYS
 from kvtest.operator.accounts import add_user, pods_that_admit_users, read_secret, user_condition
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.follower import FOLLOWER
@@ -16,10 +17,12 @@ __all__ = [
     "DRILLS",
     "back_up",
     "delete_user_while_stopped",
+    "force_switch",
     "lose_helpers_node",
     "lose_namespace",
     "lose_operator",
     "lose_quorum",
+    "meet_twin",
     "restore_by_itself",
     "restore_from_old_manifest",
     "restore_in_place",
@@ -157,7 +160,48 @@ async def _stop_members(world: Site, how: str) -> None:
     await until(world, "the members stop", lambda: not world.processes)
 
 
+async def _until_shown(world: Site, reason: str) -> None:
+    await until(world, f"it shows {reason}", lambda: world.condition("Ready").get("reason") == reason)
+
+
+async def force_switch(world: Site) -> None:
+    """A standby in another namespace takes over. The source runs on, is lost, and is applied again."""
+    await back_up(world)
+    metadata = {"name": "standby", "namespace": "elsewhere"}
+    standby = world.kube.put(CLUSTERS, {**the_cluster(world), "metadata": metadata})
+    follow = {"phase": "Promoted", "sourceClusterID": f"{world.cluster.id:x}"}
+    world.kube.update(CLUSTERS, standby, lambda one: one.update(status={"follow": follow}))
+    world.superseded.add(world.cluster.id)
+    await _until_shown(world, "Superseded")
+    world.lose_namespace(backup={**BACKUP, "autoRestore": True})
+    await _until_shown(world, "RestoreFailed")
+    await turns(world, 5, seconds=30)
+    world.superseded.clear()
+    annotate(world, ANNOTATION_IGNORED_STANDBYS, "elsewhere/standby")
+    await world.settle()
+    if world.abandoned_archives() or world.condition("SoleWriter"):
+        raise InvariantError(f"the source is not back: {world.describe()}")
+
+
+async def meet_twin(world: Site) -> None:
+    """The archiver finds that the cluster was restored elsewhere. The warning outlasts the archiver's pod."""
+    await back_up(world)
+    world.superseded.add(world.cluster.id)
+    world.archiver.overrides = {"successors": ["c0ffee"]}
+    await _until_shown(world, "Superseded")
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, POD))
+    for _ in range(5):
+        await turns(world, 1)
+        if not world.condition("SoleWriter"):
+            raise InvariantError(f"the twin is forgotten: {world.describe()}")
+    world.superseded.clear()
+    world.archiver.overrides = {}
+    await until(world, "the warning ends", lambda: not world.condition("SoleWriter"))
+
+
 DRILLS: Final = (
+    force_switch,
+    meet_twin,
     delete_user_while_stopped,
     lose_helpers_node,
     lose_operator,

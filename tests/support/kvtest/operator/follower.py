@@ -80,7 +80,7 @@ class SimulatedFollower:
     def _follow(self, world: "World") -> None:
         state = self.state
         if state.stage is Stage.NONE and not state.has_own_data:
-            state = replace(state, stage=Stage.FILLING)
+            state = replace(state, stage=Stage.FILLING, source_id=0x50)
         elif state.stage in (Stage.FILLING, Stage.FOLLOWING):
             revision, self.caught_up_s = self.source_revision, world.now_s
             state = replace(state, stage=Stage.FOLLOWING, revision=revision, source_revision=revision)
@@ -139,7 +139,8 @@ class SimulatedFollower:
         if self.state.stage is not Stage.SWITCHED:
             is_shown = shown.get("phase") == "Following" or "follow" not in _spec(world)
             return "" if is_shown else f"doesn't follow: {shown}"
-        if (shown.get("phase"), shown.get("revision")) != ("Promoted", self.state.switched_revision):
+        wanted = "Promoted", self.state.switched_revision, f"{self.state.source_id:x}"
+        if (shown.get("phase"), shown.get("revision"), shown.get("sourceClusterID", "0")) != wanted:
             return f"the promotion isn't shown: {shown}"
         left = self.pod(world) or world.kube.find(STATEFUL_SETS, NAMESPACE, FOLLOWER)
         return f"left of the follower: {left}" if left else ""

@@ -6,6 +6,8 @@ from typing import Any, Final, NamedTuple
 
 from kvoperator.clients.kube import CLUSTERS, PODS, USERS, Manifest, ResourceType, resource_of
 from kvoperator.model.backup_status import ArchiverReport
+from kvoperator.model.restore import RESTORE_CONTAINER
+from kvoperator.model.standbys import source_digest
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import Accounts, pods_that_admit_users
 from kvtest.operator.archiver import POD, SimulatedArchiver
@@ -77,6 +79,8 @@ class Site(RestoringWorld):
         """The archive from which each cluster was restored, by its ID."""
         self.revoked: dict[str, str] = {}
         """The users and passwords that no member may accept."""
+        self.superseded: set[int] = set()
+        """The clusters whose place another has taken, until a person decides for them."""
         self.truth = Truth(self)
         self._volume_nodes: dict[str, str] = {}
         for node, zone in zones.items():
@@ -131,8 +135,15 @@ class Site(RestoringWorld):
     def run_kubelet(self, pod: Manifest) -> None:
         if self._is_off(pod):
             self._notice_loss(pod)
+        elif self._refuses_restore(pod):
+            self._show_result(pod, RESTORE_CONTAINER, {"error": "a standby has taken over"})
         elif "nodeName" in pod["spec"] or "deletionTimestamp" in pod["metadata"]:
             super().run_kubelet(pod)
+
+    def _refuses_restore(self, pod: Manifest) -> bool:
+        args = {arg for one in pod["spec"].get("initContainers") or () for arg in one["args"]}
+        refused = {f"--taken-over={source_digest(int(name, 16))}" for name in self.archiver.ends}
+        return bool(args & refused) and "deletionTimestamp" not in pod["metadata"]
 
     def run_controllers(self) -> None:
         self._run_helper_nodes()
@@ -207,6 +218,7 @@ class Site(RestoringWorld):
         folder, ends = flags.get("--source", "").rpartition("/")[2], self.archiver.ends
         if self.cluster is not former and (found := [name for name in ends if folder in (name, NAME)]):
             source = self.continued[f"{self.cluster.id:x}"] = max(found, key=ends.get)
+            self._require(int(source, 16) not in self.superseded, "a restore makes a second writer")
             self.cluster.committed = self.disks[claim["metadata"]["uid"]].match = ends[source].revision
         return code
 

@@ -95,6 +95,8 @@ class Truth:
         if reason != "AllGood":
             return
         yield f"{source}: AllGood, so it survives a node", self.survives("Node")
+        is_superseded = world.cluster is not None and world.cluster.id in world.superseded
+        yield f"{source}: AllGood, so no other cluster has its place", not is_superseded
         if world.kube.find(CLUSTERS, NAMESPACE, NAME)["spec"].get("backup"):
             yield f"{source}: AllGood, so it is backed up", self._archive_age_s() <= 60
             yield f"{source}: AllGood, so no archive has other data", not world.abandoned_archives()

@@ -10,7 +10,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, STATEFUL_SETS
 from kvoperator.clients.pod_state import PodState
-from kvoperator.cluster.lanes.backup.others import ArchiveCondition, archive_conditions
+from kvoperator.cluster.lanes.backup.others import ArchiveCondition, archive_conditions, rival_conditions
 from kvoperator.cluster.lanes.backup.plan import Action, Apply, Delete, Found, archiver_of, changes, is_own
 from kvoperator.cluster.lanes.backup.report import BackupCondition, report
 from kvoperator.cluster.lanes.single_pod_requests import carry_out, latest_warning
@@ -34,11 +34,12 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, backup = context.observed, context.spec.backup
     old = next((one for one in observed.status.conditions if one.type == BackupCondition.READY), None)
     if backup is None and old is None and not await _has_archiver(context, tools):
-        return Proposal(sections={"backup": None})
+        return Proposal(conditions=rival_conditions(context, None), sections={"backup": None})
     if old is not None and old.status == ConditionStatus.FALSE:
         tools.cache.forget_secrets(observed.namespace)  # the user may be correcting one
     found = await _observe(context, tools)
     wanted = tuple(changes(context, found))
+    rivals = rival_conditions(context, found.report)
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})
         # The condition reminds the next pass to look for the archiver's objects.
@@ -46,7 +47,9 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
         kept = condition(
             BackupCondition.READY, unknown, ClusterReason.PENDING, "stopping", generation=generation
         )
-        return Proposal(changes=wanted, conditions=(kept,) if wanted else (), sections={"backup": None})
+        return Proposal(
+            changes=wanted, conditions=(kept, *rivals) if wanted else rivals, sections={"backup": None}
+        )
     shown = report(context, backup, found)
     tools.metrics.backups.show(observed.namespace, observed.name, shown.metrics)
     is_asked = ANNOTATION_BACKUP_NOW in ((found.pod or {}).get("metadata", {}).get("annotations") or {})
@@ -54,7 +57,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_asked)
     return Proposal(
         changes=wanted,
-        conditions=(shown.condition, *archive_conditions(context, found.report)),
+        conditions=(shown.condition, *rivals, *archive_conditions(context, found.report)),
         sections={"backup": shown.status or None},
         requeue_after_s=_LOOK_AGAIN_S if is_busy or wanted else inf,
     )

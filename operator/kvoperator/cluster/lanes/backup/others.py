@@ -1,22 +1,25 @@
-"""The warning that the target has an archive of this name which the cluster doesn't continue."""
+"""The warnings about other clusters: archives that this one doesn't continue, and rivals in its place."""
 
 from enum import StrEnum
 
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.conditions import Condition, condition
-from kvoperator.model.restore import ARCHIVE_CONDITION
+from kvoperator.model.restore import ARCHIVE_CONDITION, SOLE_WRITER_CONDITION
+from kvoperator.model.standbys import ANNOTATION_IGNORED_STANDBYS, ignored_standbys
 
-__all__ = ["ArchiveCondition", "archive_conditions"]
+__all__ = ["ArchiveCondition", "archive_conditions", "rival_conditions"]
 
 
 class ArchiveCondition(StrEnum):
     CONTINUED = ARCHIVE_CONDITION
+    SOLE_WRITER = SOLE_WRITER_CONDITION
 
 
 class _Reason(StrEnum):
     NEWER = "NewerArchive"
     PREDECESSOR = "PredecessorArchive"
+    SUPERSEDED = "Superseded"
 
 
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
@@ -35,3 +38,34 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
     )
     reason = _Reason.NEWER if report.is_restored else _Reason.PREDECESSOR
     return (condition(ArchiveCondition.CONTINUED, False, reason, message, generation=observed.generation),)
+
+
+def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
+    """Only a warning: a person must choose which side's writes count."""
+    observed, kind = context.observed, ArchiveCondition.SOLE_WRITER
+    if context.spec.is_hibernated or any(one.is_fenced for one in observed.statuses.values()):
+        return ()
+    report = report or ArchiverReport()
+    if rival := _rival(context, report):
+        message = f"writes may go to two clusters. Keep one, and hibernate or delete the other: {rival}"
+        return (condition(kind, False, _Reason.SUPERSEDED, message, generation=observed.generation),)
+    is_unknown = context.spec.backup is not None and not report.location
+    return tuple(one for one in observed.status.conditions if one.type == kind and is_unknown)
+
+
+def _rival(context: Context, report: ArchiverReport) -> str:
+    observed = context.observed
+    own, ignored = {observed.status.cluster_id, *report.predecessors}, ignored_standbys(observed.annotations)
+    seen = (one.standby for one in observed.takeovers if one.source_id in own)
+    if standbys := sorted({*seen, *report.standbys}.difference(ignored)):
+        return (
+            f"the standby {', '.join(standbys)} has taken over. To keep this one: kubectl annotate kvcluster "
+            f"{observed.name} {ANNOTATION_IGNORED_STANDBYS}={','.join([*ignored, *standbys])} "
+            f"-n {observed.namespace} --overwrite"
+        )
+    if report.successors:
+        return (
+            f"{', '.join(report.successors)} was restored in this one's place. To keep this one, add that "
+            "name to spec.backup.ignoredArchives"
+        )
+    return ""

@@ -130,10 +130,12 @@ def _figures(context: Context, report: FollowReport) -> dict[str, Any]:
     seen = max(report.source_revision, before.get("sourceRevision", 0))
     if report.stage is Stage.SWITCHED:
         revision = report.switched_revision
-        time = _last_sync_time(context, report)
-        return {"revision": revision, "sourceRevision": max(seen, revision)} | (
-            {"syncTime": time} if time else {}
-        )
+        known = {
+            "syncTime": _last_sync_time(context, report),
+            "sourceClusterID": report.source_id and f"{report.source_id:x}",
+        }
+        revisions = {"revision": revision, "sourceRevision": max(seen, revision)}
+        return revisions | {name: value for name, value in known.items() if value}
     figures: dict[str, Any] = {"revision": report.revision, "sourceRevision": seen}
     if report.stage is Stage.FOLLOWING:
         figures |= _lag(context, report)

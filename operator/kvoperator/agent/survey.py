@@ -1,0 +1,89 @@
+"""The archiver's look at the rest of the target: archives that were left behind, and rival clusters."""
+
+import asyncio
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from kvclient.aio import Client
+from kvnode.pb.history_pb2 import Lineage
+from kvtools.backup.jobs import retry
+from kvtools.backup.status import Status
+from kvtools.changes.continuity import history_of
+from kvtools.changes.errors import BackupError, ForeignArchiveError
+from kvtools.changes.threads import in_thread
+from kvtools.stores import StoreError, StoreOptions, open_store
+
+from kvoperator.agent.archives import Listing
+from kvoperator.agent.succession import left_behind
+from kvoperator.agent.takeovers import TakeoverMarks
+from kvoperator.model.backup_status import ArchiverReport
+
+__all__ = ["Survey"]
+
+_SHORTEST_PAUSE_S: Final = 30.0
+_LONGEST_PAUSE_S: Final = 3600.0
+"""A look at the other archives of the cluster's name costs one request for 1,000 files."""
+_SILENCE_S: Final = 33.0
+"""An idle archive grows every 28 s, and a restore takes one for lost after 35 s."""
+_POLL_S: Final = 1.0
+_SHOWN: Final = 10
+
+
+class Survey:
+    def __init__(
+        self, client: Client, cluster_id: int, target: str, options: StoreOptions, ignored: Collection[str]
+    ) -> None:
+        self._client, self._cluster_id, self._options, self._ignored = client, cluster_id, options, ignored
+        self._parent, _, self._folder = target.rpartition("/")
+        self.marks = TakeoverMarks(self._parent, options)
+        self.found: ArchiverReport | None = None
+        """Only the fields about other clusters are set."""
+
+    async def run(self, status: Status) -> None:
+        """Look more often after the start and after a silence, in which a restore may have begun."""
+        pause_s = _SHORTEST_PAUSE_S
+        stored_ms, stored_s, due_s = status.stored_ms, time.time(), 0.0
+        while True:
+            if status.stored_ms != stored_ms:
+                if time.time() - stored_s >= _SILENCE_S:  # the monotonic clock stops with a suspended node
+                    pause_s, due_s = _SHORTEST_PAUSE_S, 0.0
+                stored_ms, stored_s = status.stored_ms, time.time()
+            if time.monotonic() >= due_s:
+                begun_s = time.time()
+                await retry(status, "listing of other archives", self._look, _SHORTEST_PAUSE_S)
+                stored_s += time.time() - begun_s  # a slow listing is no silence
+                due_s, pause_s = time.monotonic() + pause_s, min(2 * pause_s, _LONGEST_PAUSE_S)
+            await asyncio.sleep(_POLL_S)
+
+    async def watch_standbys(self) -> None:
+        """This takes only one request, so it needn't wait for the next look."""
+        while True:
+            await asyncio.sleep(_SHORTEST_PAUSE_S)
+            with suppress(StoreError):  # the next look reports it
+                if self.found is not None:
+                    standbys = await self._standbys(self.found)
+                    self.found = replace(self.found, standbys=standbys)
+
+    async def _standbys(self, found: ArchiverReport) -> list[str]:
+        return await in_thread(lambda: self.marks.standbys_of({self._cluster_id, *found.predecessors}))
+
+    async def _look(self) -> None:
+        status = await history_of(self._client)
+        try:
+            found = await in_thread(lambda: self._archives(status.lineage if status else Lineage()))
+        except ForeignArchiveError as error:
+            raise BackupError(str(error)) from error  # another folder's fault must not stop these backups
+        self.found = replace(found, standbys=await self._standbys(found))
+
+    def _archives(self, lineage: Lineage) -> ArchiverReport:
+        listing, own = Listing(open_store(self._parent, self._options)), self._cluster_id
+        others = left_behind(listing, self._folder, own, lineage, self._ignored)
+        return ArchiverReport(
+            other_archives={one.name: str(one) for one in others[:_SHOWN]},
+            is_restored=lineage.parent_id != 0,
+            predecessors=sorted(listing.predecessors(own)),
+            successors=[one.name for one in others if own in listing.predecessors(one.catalog.cluster_id)],
+        )

@@ -1,0 +1,97 @@
+"""Records in a backup target which standbys have taken over, because their KVClusters may be lost too.
+
+A standby doesn't know its source's folder. So its archiver writes the empty file
+``_takeovers/SOURCEID/NAMESPACE/NAME`` beside the namespaces' folders.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from kvclient import KvClientError
+from kvclient.aio import Client
+from kvclient.follow import control
+from kvclient.follow.errors import FollowError
+from kvnode.pb.follow_pb2 import FollowState
+from kvtools.changes.threads import in_thread
+from kvtools.stores import DeniedError, StoreError, StoreOptions, open_store
+
+from kvoperator.agent.errors import AgentError
+from kvoperator.model.standbys import ANNOTATION_IGNORED_STANDBYS, source_digest
+
+__all__ = ["Standbys", "TakeoverMarks", "record_takeover"]
+
+logger = logging.getLogger(__name__)
+
+_FOLDER: Final = "_takeovers"
+_MARK: Final = re.compile(rf"{_FOLDER}/([0-9a-f]+)/([^/]+/[^/]+)")
+_POLL_S: Final = 1.0
+_IDLE_S: Final = 60.0
+
+
+class TakeoverMarks:
+    def __init__(self, location: str, options: StoreOptions) -> None:
+        """Unless ``location`` ends with a cluster's NAMESPACE/NAME, there is no place for marks."""
+        found = re.fullmatch(r"(\w+://.+)/([^/]+/[^/]+)/?", location)
+        root, self._own = found.groups() if found else ("", "")
+        self._open = partial(open_store, root, options)
+
+    def add(self, source_id: int) -> None:
+        name = f"{_FOLDER}/{source_id:x}/{self._own}"
+        if self._own and not (store := self._open()).exists(name):  # a locked bucket may refuse a file twice
+            store.put(name, b"")
+
+    def standbys_of(self, cluster_ids: Collection[int]) -> list[str]:
+        """A standby with the cluster's own name is left out: its archive is in the cluster's folder."""
+        try:
+            marks = [_MARK.fullmatch(file.name) for file in self._open().scan(_FOLDER)] if self._own else []
+        except DeniedError:  # the credentials are only for the cluster's own folder
+            return []
+        return sorted({mark[2] for mark in marks if mark and int(mark[1], 16) in cluster_ids} - {self._own})
+
+
+@dataclass(frozen=True, slots=True)
+class Standbys:
+    """What a restore can know of promoted standbys."""
+
+    marks: TakeoverMarks
+    ignored: Collection[str]
+    source_digests: Collection[str]
+    """Of the sources of those that the operator sees."""
+
+    def require_none(self, cluster_ids: Collection[int]) -> None:
+        found = [one for one in self.marks.standbys_of(cluster_ids) if one not in self.ignored] or [
+            f"with status.follow.sourceClusterID {one:x}"
+            for one in sorted(cluster_ids)
+            if source_digest(one) in self.source_digests
+        ]
+        if found:
+            raise AgentError(
+                f"the standby {', '.join(found)} has taken over, so both would take writes. To restore "
+                f"anyway, add its NAMESPACE/NAME to this KVCluster's annotation {ANNOTATION_IGNORED_STANDBYS}"
+            )
+
+
+async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
+    """Work until cancelled."""
+    recorded = 0
+    while True:
+        pause_s = _POLL_S
+        with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer
+            try:
+                state = (await control.status(client)).state
+                if state.phase == FollowState.SWITCHED and state.source_id != recorded:
+                    await in_thread(partial(marks.add, state.source_id))
+                    recorded = state.source_id
+                pause_s = _POLL_S if state.phase in (FollowState.FILLING, FollowState.FOLLOWING) else _IDLE_S
+            except FollowError:  # members of version 0.1.0
+                pause_s = _IDLE_S
+            except StoreError as error:
+                logger.warning("can't record the promotion for the source's autoRestore: %s", error)
+                pause_s = _IDLE_S
+        await asyncio.sleep(pause_s)

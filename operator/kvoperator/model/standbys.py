@@ -1,0 +1,44 @@
+"""Standbys that have taken over. A forced switch leaves no fence, so only the standby knows of it."""
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from kvoperator.model.follow import Phase
+from kvoperator.model.names import GROUP
+from kvoperator.model.status import parse_id
+
+__all__ = ["ANNOTATION_IGNORED_STANDBYS", "Takeover", "ignored_standbys", "source_digest", "takeovers_among"]
+
+ANNOTATION_IGNORED_STANDBYS: Final = f"{GROUP}/ignored-standbys"
+"""On a source: NAMESPACE/NAME of promoted standbys that don't replace it, separated by commas."""
+
+
+class Takeover(NamedTuple):
+    source_id: int
+    standby: str
+    """NAMESPACE/NAME."""
+
+
+def ignored_standbys(annotations: Mapping[str, str]) -> list[str]:
+    return annotations.get(ANNOTATION_IGNORED_STANDBYS, "").replace(",", " ").split()
+
+
+def takeovers_among(clusters: Iterable[Mapping[str, Any]], viewer: Mapping[str, Any]) -> tuple[Takeover, ...]:
+    """Those of all KVClusters, except for ``viewer`` and the ones that it ignores."""
+    ignored = {_name(viewer), *ignored_standbys(viewer["metadata"].get("annotations") or {})}
+    found = []
+    for cluster in clusters:
+        follow = (cluster.get("status") or {}).get("follow") or {}
+        if follow.get("phase") == Phase.PROMOTED and (source_id := parse_id(follow.get("sourceClusterID"))):
+            found.append(Takeover(source_id, _name(cluster)))
+    return tuple(sorted(one for one in found if one.standby not in ignored))
+
+
+def _name(cluster: Mapping[str, Any]) -> str:
+    return f"{cluster['metadata']['namespace']}/{cluster['metadata']['name']}"
+
+
+def source_digest(cluster_id: int) -> str:
+    """Lets a pod recognize its own former cluster, without learning the IDs in other namespaces."""
+    return hashlib.sha256(b"%x" % cluster_id).hexdigest()[:16]
