@@ -1841,6 +1841,23 @@ spec:
                   description: >-
                     When the operator last confirmed this status. It does so with each change, and otherwise every five
                     minutes. Take a status that is older than seven minutes for unknown.
+                advice:
+                  type: object
+                  description: The request that the conditions suggest, for programs. A person must still decide.
+                  properties:
+                    recoverFrom:
+                      type: string
+                      description: After the loss of the quorum, the best member for kvcluster.dev/recover-from.
+                    appliedEntries:
+                      type: object
+                      additionalProperties: {type: integer, format: int64}
+                      description: With recoverFrom, the number of log entries that each answering member has applied.
+                    adoptVolumes:
+                      type: string
+                      description: The value for kvcluster.dev/adopt-volumes, if an earlier cluster has left volumes.
+                    mayBeCopied:
+                      type: boolean
+                      description: These volumes may be copies from another namespace, which must be detached instead.
                 operatorLease:
                   type: string
                   description: Namespace and name of the Lease that this operator renews while it runs.

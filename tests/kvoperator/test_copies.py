@@ -217,6 +217,17 @@ async def test_no_volume_is_deleted_until_the_chosen_member_serves() -> None:
     await check_independent(world, original_id)
 
 
+async def test_a_full_volume_is_known_by_the_agents_code() -> None:
+    world = await original()
+    become_copy(world)
+    await run(world, 12)
+    ended = {"terminated": {"exitCode": 1, "message": '{"error": "any words", "code": "NoSpace"}'}}
+    status = {"phase": "Pending", "initContainerStatuses": [{"name": names.DETACH_CONTAINER, "state": ended}]}
+    world.run_kubelet = lambda pod: world.kube.update(PODS, pod, lambda one: one.update(status=status))
+    annotate(world, names.ANNOTATION_DETACH_FROM, "demo-0")
+    assert "kubectl edit pvc data-demo-0" in await run(world, 12)
+
+
 async def test_a_copied_manifest_without_volumes_makes_a_new_cluster() -> None:
     world = await original()
     become_copy(world)

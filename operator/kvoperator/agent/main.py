@@ -21,7 +21,7 @@ from kvoperator.agent.places import former_place_of, place_of
 from kvoperator.extra import missing_extra
 from kvoperator.model.backup import ARCHIVER_PORT, LAST_PROOF, MORE_AUTHORITIES
 from kvoperator.model.names import AUTH_PASSWORD, AUTH_USER, BACKUP_KEY, INITIAL_STATE
-from kvoperator.model.restore import ACCESS, Access
+from kvoperator.model.restore import ACCESS, Access, Failure
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["add_commands"]
@@ -296,7 +296,7 @@ def _swap(args: argparse.Namespace) -> dict[str, Any]:
 
 def _detach(args: argparse.Namespace) -> dict[str, Any]:
     from kvnode.backup.detach import detach
-    from kvnode.storage.errors import StorageError
+    from kvnode.storage.errors import StorageError, StorageFullError, error_for
 
     if args.name != args.member:
         # Fail, so that the pod's member doesn't start: its data still leads to the original.
@@ -306,7 +306,9 @@ def _detach(args: argparse.Namespace) -> dict[str, Any]:
     try:
         identity = detach(args.data_dir, name=args.name, peer_url=url, token=token)
     except (StorageError, OSError) as error:
-        raise AgentError(f"can't detach the copy: {error}") from error
+        cause = error_for(str(args.data_dir), error) if isinstance(error, OSError) else error
+        code = Failure.NO_SPACE if isinstance(cause, StorageFullError) else None
+        raise AgentError(f"can't detach the copy: {error}", code) from error
     return {"clusterID": f"{identity.cluster_id:x}"}
 
 

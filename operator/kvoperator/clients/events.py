@@ -3,7 +3,7 @@
 import logging
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvoperator.clients.kube import EVENTS, KubeApi
@@ -25,6 +25,8 @@ class Event:
     reason: str
     message: str
     is_warning: bool = False
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    """Details for programs."""
 
 
 class EventRecorder:
@@ -49,7 +51,11 @@ class EventRecorder:
         body = {
             "apiVersion": "v1",
             "kind": "Event",
-            "metadata": {"generateName": f"{metadata['name']}.", "namespace": metadata["namespace"]},
+            "metadata": {
+                "generateName": f"{metadata['name']}.",
+                "namespace": metadata["namespace"],
+                "annotations": dict(event.annotations),
+            },
             "involvedObject": {
                 "apiVersion": about["apiVersion"],
                 "kind": about["kind"],

@@ -89,6 +89,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
             one["name"] not in _OWN_INIT_CONTAINERS for one in pod["spec"].get("initContainers") or ()
         ),
         restore=_restore_run(annotations, state),
+        init_failure=_init_failure(state),
         failed_restore=_failed_restore(pod, state),
         serving=labels.get(LABEL_SERVING),
         role=labels.get(names.LABEL_ROLE),
@@ -112,6 +113,11 @@ def _restore_run(annotations: Mapping[str, str], state: PodState) -> restore.Res
     if agent.failure and "error" not in result:
         result = {"error": f"the agent exited with {agent.failure.code}: {agent.failure.message}".strip(": ")}
     return restore.RestoreRun(step=step, is_running=agent.is_running, result=result)
+
+
+def _init_failure(state: PodState) -> str:
+    results = (restore.json_object(one.failure.last_line) for one in state.init if one.failure)
+    return next((str(one.get("code", "")) for one in results), "")
 
 
 def _failed_restore(pod: Mapping[str, Any], state: PodState) -> Mapping[str, Any] | None:

@@ -143,7 +143,12 @@ async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi 
         case ConsumeAnnotation():
             await _consume(action, target, kube)
             if action.refusal:
-                return [Event(reason="RequestRefused", message=action.refusal, is_warning=True)]
+                request = {action.name: action.value or ""}
+                return [
+                    Event(
+                        reason="RequestRefused", message=action.refusal, is_warning=True, annotations=request
+                    )
+                ]
             return [Event(reason="RequestAccepted", message=f"{action.name}={action.value} is accepted")]
         case AddLearner() | PromoteMember() | RemoveMember() | UpdateMember() | MoveLeader():
             assert members is not None

@@ -1,10 +1,12 @@
-"""Shortens messages for people, who copy the commands in them."""
+"""The commands in messages for people, who copy them."""
 
 import re
 from typing import Final
 
-__all__ = ["shortened"]
+__all__ = ["WITHOUT_PLUGIN", "for_plugin", "has_command", "shortened"]
 
+WITHOUT_PLUGIN: Final = ". Without the plugin: "
+"""Stands between a command of the plugin and the same request for kubectl alone."""
 _COMMAND: Final = re.compile(r"\b(?:kubectl|etcdctl|kvctl) .*?(?:\. |; |$)", re.MULTILINE)
 _MORE: Final = "(cut off)"
 
@@ -16,3 +18,12 @@ def shortened(message: str, limit: int) -> str:
     end = limit - len(_MORE) - 1
     end = next((one.start() for one in _COMMAND.finditer(message) if one.start() < end < one.end()), end)
     return f"{message[:end].rstrip()} {_MORE}"
+
+
+def for_plugin(message: str) -> str:
+    """Leave out the commands for people who don't have the plugin."""
+    return re.sub(rf"{re.escape(WITHOUT_PLUGIN)}.*?(?=\. |; |$)", "", message)
+
+
+def has_command(message: str) -> bool:
+    return "kubectl " in message

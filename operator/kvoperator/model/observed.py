@@ -127,6 +127,8 @@ class ObservedPod:
     holds_backup: bool = False
     """The pod has the volume from which its member was restored, or the archiver's identity."""
     restore: RestoreRun = field(default_factory=RestoreRun)
+    init_failure: str = ""
+    """The agent's code for the failure of an init container, if it has one."""
     failed_restore: Mapping[str, object] | None = None
     """The init container that restores, if its last attempt has failed."""
     role: str | None = None

@@ -1,11 +1,14 @@
-"""Reads the reason codes in members' messages. Only this module knows the texts of members that have none."""
+"""Reads reason codes. Only this module knows the texts of released members and operators, which have none."""
 
 import re
 from typing import Final
 
 from kvnode.status import ReasonCode
 
-__all__ = ["find_reason", "is_format_refused"]
+from kvoperator.model import names
+from kvoperator.model.advice import Advice
+
+__all__ = ["advice_before_0_3", "find_reason", "is_format_refused", "request_before_0_3"]
 
 _BEFORE_0_3: Final = {
     ReasonCode.COPIED_DATA: "--peer-domain",
@@ -25,3 +28,19 @@ def find_reason(code: ReasonCode, message: str) -> dict[str, float] | None:
 def is_format_refused(message: str) -> bool:
     """Whether a member of version 0.1.0 has exited because a later version wrote its data."""
     return _FORMAT_OF_0_1 in message
+
+
+def advice_before_0_3(message: str) -> Advice:
+    """What an operator without `status.advice` suggests in a condition's message."""
+    if found := re.search(rf"{names.ANNOTATION_RECOVER_FROM}=([\w.-]*\d)", message):
+        applied = re.findall(r"(\d+) on ([\w.-]*\d)", message.partition("Applied log entries: ")[2])
+        return Advice(recoverFrom=found[1], appliedEntries={name: int(index) for index, name in applied})
+    if found := re.search(rf"{names.ANNOTATION_ADOPT_VOLUMES}=(\S+)", message):
+        return Advice(adoptVolumes=found[1], mayBeCopied=f"{names.ANNOTATION_DETACH_FROM}=" in message)
+    return Advice()
+
+
+def request_before_0_3(message: str) -> dict[str, str]:
+    """The annotation that an Event refuses, if the Event doesn't carry it."""
+    name, _, value = message.partition(" ")[0].partition("=")
+    return {name: value}

@@ -62,6 +62,7 @@ class Failure(StrEnum):
 
     NEEDS_AUTH = "NeedsAuth"
     HAS_DATA = "HasData"
+    NO_SPACE = "NoSpace"
 
 
 class Phase(StrEnum):

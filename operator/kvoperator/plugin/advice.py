@@ -6,11 +6,12 @@ from typing import Final, NamedTuple
 
 import click
 
+from kvoperator.model.messages import for_plugin, has_command
 from kvoperator.model.risk import RiskReason
 from kvoperator.plugin.cluster import Cluster, condition_of
 from kvoperator.plugin.kubectl import Json, at
 
-__all__ = ["CHOSEN_KUBERNETES", "Problem", "for_plugin", "problems_of", "with_context"]
+__all__ = ["CHOSEN_KUBERNETES", "Problem", "problems_of", "with_context"]
 
 CHOSEN_KUBERNETES: Final = f"{__name__}.options"
 """The key in click's ``meta`` of the user's --context and --kubeconfig."""
@@ -72,11 +73,6 @@ class Problem(NamedTuple):
     advice: str = ""
 
 
-def for_plugin(message: str) -> str:
-    """Leave out the operator's advice for people who don't have the plugin."""
-    return re.sub(r"\. Without the plugin: kubectl annotate .*?(?=\. |; |$)", "", message)
-
-
 def with_context(message: str) -> str:
     """Add the user's --context and --kubeconfig to commands. Another Kubernetes may have the same names."""
     running = click.get_current_context(silent=True)
@@ -97,13 +93,14 @@ def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> l
         if reason == "Bootstrapping" and any(message.endswith(other.message) for other in found):
             continue  # it only adds that the cluster is being created
         if not any(message in other.message or reason == other.reason for other in found):
-            advice = "" if "kubectl " in message else _ADVICE.get(reason, "")
+            advice = "" if has_command(message) else _ADVICE.get(reason, "")
             found.append(
                 Problem(reason, message, advice.format(name=cluster.name, namespace=cluster.namespace))
             )
         elif repeated := [other for other in found if reason == other.reason and other.message in message]:
-            has_command = "kubectl " in message
-            longer = repeated[0]._replace(message=message, advice="" if has_command else repeated[0].advice)
+            longer = repeated[0]._replace(
+                message=message, advice="" if has_command(message) else repeated[0].advice
+            )
             found[found.index(repeated[0])] = longer
     for user in users:
         ready = condition_of(user, "Ready")

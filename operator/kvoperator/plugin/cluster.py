@@ -6,6 +6,8 @@ from typing import Any
 from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
+from kvoperator.model.advice import Advice
+from kvoperator.model.refusals import advice_before_0_3
 from kvoperator.model.v1alpha1 import with_new_names
 from kvoperator.plugin.kubectl import CLUSTERS, Json, Kubectl, KubectlError, at
 
@@ -50,6 +52,12 @@ class Cluster:
 
     def condition(self, kind: str) -> Json:
         return condition_of(self.live, kind)
+
+    def advice(self, kind: str) -> Advice:
+        """What the operator suggests. An older one says it only in the condition of this kind."""
+        if self.status("advice") or self.status("checkTime"):
+            return self.status("advice") or Advice()
+        return advice_before_0_3(self.condition(kind).get("message", ""))
 
     def holds(self, kind: str) -> bool:
         return self.condition(kind).get("status") == "True"

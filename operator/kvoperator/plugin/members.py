@@ -7,9 +7,9 @@ from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
+from kvoperator.model.messages import for_plugin
 from kvoperator.model.readers import reader_ordinal, workload_name
 from kvoperator.model.status import OperationType
-from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import CLUSTERS
 from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION, MEMBER_OR_READER_COMPLETION
@@ -142,28 +142,28 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
     else:
         cluster, member = _voter_of(member)
     message = str(cluster.condition("Available").get("message", ""))
+    advice = cluster.advice("Available")
     is_under_way = cluster.status("operation", "type") == OperationType.RECOVER
     if cluster.holds("Available") and not is_under_way:
         raise CommandFailedError(f"{cluster} has a quorum, so there is nothing to recover from")
     if member is None:
-        advised = re.search(rf"{names.ANNOTATION_RECOVER_FROM}=([\w.-]*\d)", message)
-        if advised is None:
+        if "recoverFrom" not in advice:
             raise CommandFailedError(
                 "the operator advises no member; it first gives the pods a minute to come back. "
                 f"Try again later, or name a member. Its status says: {for_plugin(message)}"
             )
-        member = advised[1]
+        member = advice["recoverFrom"]
     elif member not in cluster.members and not is_under_way:
         raise _no_member(cluster, member)
     chosen: str = member
     others = {name: one.get("id") for name, one in cluster.members.items() if name != chosen}
-    applied = re.search(r"Applied log entries: .*?\d(?=\. |$)", message)
+    applied = ", ".join(f"{index} on {name}" for name, index in advice.get("appliedEntries", {}).items())
     confirm(
         cluster,
         f"this continues from {chosen} alone, and deletes the volumes of "
         f"{', '.join(others) or 'all other members'}. Writes that only they had are lost. "
         "Switch off unreachable nodes first: members that still run there "
-        f"could go on accepting writes.{f' {applied[0]}.' if applied else ''}",
+        f"could go on accepting writes.{f' Applied log entries: {applied}.' if applied else ''}",
         yes=yes,
     )
 
@@ -217,13 +217,12 @@ def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
     """Let a new KVCluster continue with the volumes that an earlier one of the same name has left."""
     cluster = plugin_session().choose(name)
     require_operator(cluster)
-    message = str(cluster.condition("Ready").get("message", ""))
-    former = re.search(rf"{names.ANNOTATION_ADOPT_VOLUMES}=(\S+)", message)
-    if former is None:
+    advice = cluster.advice("Ready")
+    if "adoptVolumes" not in advice:
         raise CommandFailedError(
             f"{cluster} has no volumes to adopt; its status is {cluster.reason or 'missing'}"
         )
-    if f"{names.ANNOTATION_DETACH_FROM}=" in message:  # the operator offers this request too
+    if advice.get("mayBeCopied"):
         confirm(
             cluster,
             "if these volumes were copied from another namespace, their members will disturb the original. "
@@ -233,7 +232,7 @@ def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
     done = request(
         cluster,
         names.ANNOTATION_ADOPT_VOLUMES,
-        former[1],
+        advice["adoptVolumes"],
         wait,
         has_begun=lambda now: now.reason != Reason.FOREIGN_VOLUME,
         is_done=lambda now: now.is_settled,

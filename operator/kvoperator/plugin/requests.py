@@ -6,9 +6,10 @@ from typing import Final
 
 from kvtools.ctl.session import CommandFailedError
 
-from kvoperator.plugin.advice import for_plugin
+from kvoperator.model.messages import for_plugin
+from kvoperator.model.refusals import request_before_0_3
 from kvoperator.plugin.cluster import Cluster
-from kvoperator.plugin.kubectl import KubectlError
+from kvoperator.plugin.kubectl import KubectlError, at
 from kvoperator.plugin.waiting import WaitOptions
 
 __all__ = ["request"]
@@ -30,7 +31,7 @@ def request(
 
     ``has_begun`` tells that the operator works on the request, or has done so.
     """
-    earlier = _refusals(cluster) if wait.is_on else {}
+    earlier = _refusals(cluster, annotation, value) if wait.is_on else {}
     cluster.annotate(annotation, value)
     alive_s = time.monotonic()
 
@@ -42,8 +43,8 @@ def request(
         if pending or has_begun(now):
             alive_s = time.monotonic()
             return not pending and is_done(now)
-        for uid, message in _refusals(now).items():
-            if uid not in earlier and message.startswith(f"{annotation}={value} "):
+        for uid, message in _refusals(now, annotation, value).items():
+            if uid not in earlier:
                 raise CommandFailedError(
                     for_plugin(f"the request for {message.removeprefix(f'{annotation}=')}")
                 )
@@ -58,7 +59,7 @@ def request(
     return wait.for_cluster(cluster, look, f"\nTo withdraw it, unless the operator has begun: {withdrawal}")
 
 
-def _refusals(cluster: Cluster) -> dict[str, str]:
+def _refusals(cluster: Cluster, annotation: str, value: str) -> dict[str, str]:
     """The messages, by the Events' uids."""
     selector = f"--field-selector=involvedObject.uid={cluster.live['metadata']['uid']},reason=RequestRefused"
     try:
@@ -67,4 +68,10 @@ def _refusals(cluster: Cluster) -> dict[str, str]:
         if not error.is_forbidden:
             raise
         return {}
-    return {one["metadata"]["uid"]: one.get("message", "") for one in events}
+    found = {}
+    for one in events:
+        message = one.get("message", "")
+        refused = request_before_0_3(message) | (at(one, "metadata", "annotations") or {})
+        if refused.get(annotation) in (value, ""):  # a request that has timed out has no value any more
+            found[one["metadata"]["uid"]] = message
+    return found

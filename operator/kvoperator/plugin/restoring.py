@@ -10,8 +10,8 @@ from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import TIME
 
 from kvoperator.model import names
+from kvoperator.model.messages import for_plugin
 from kvoperator.model.restore import RESTORE_CONTAINER, Failure, json_object
-from kvoperator.plugin.advice import for_plugin
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.in_place import restore_in_place
 from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, Kubectl, KubectlError, at

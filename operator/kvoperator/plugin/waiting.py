@@ -12,7 +12,8 @@ from kvclient.output.stdout import for_stderr
 from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import DURATION
 
-from kvoperator.plugin.advice import for_plugin, with_context
+from kvoperator.model.messages import for_plugin
+from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.kubectl import KubectlError
 

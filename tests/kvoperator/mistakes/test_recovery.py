@@ -58,6 +58,7 @@ async def test_a_backup_with_one_volume_of_three_can_be_recovered_from() -> None
     causes = "demo-0: exited with 1; demo-2: exited with 1"
     assert message.startswith(f"1 of 3 members run; 2 are needed; {causes}. Applied log entries: ")
     assert "recover-from=demo-1" in message
+    assert world.status()["advice"]["recoverFrom"] == "demo-1"
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
     await turns(world, 3)
     await world.settle()

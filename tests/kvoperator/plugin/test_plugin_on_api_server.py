@@ -26,9 +26,7 @@ from kvtest.plugin import Plugin
 pytestmark = pytest.mark.slow
 
 MERGE = "application/merge-patch+json"
-ADVICE = (
-    "Applied log entries: demo-0 7. Then: kubectl annotate kvcluster demo kvcluster.dev/recover-from=demo-0"
-)
+ADVICE = "Applied log entries: 7 on demo-0. Then: kubectl annotate ... kvcluster.dev/recover-from=demo-0"
 
 
 @dataclass
@@ -227,6 +225,41 @@ def test_recover_takes_the_advised_member_and_reports_a_refusal(apps: Namespace)
     text = apps.fails("recover --yes", refuse)
     assert "deletes the volumes of demo-1, demo-2" in text
     assert "Error: the request for demo-0 is refused: a quorum answers" in text
+
+
+@pytest.mark.parametrize(
+    ("command", "advice", "asked", "warning"),
+    [
+        (
+            "recover",
+            {"recoverFrom": "demo-1", "appliedEntries": {"demo-1": 9}},
+            {"kvcluster.dev/recover-from": "demo-1"},
+            "9 on demo-1",
+        ),
+        (
+            "adopt",
+            {"adoptVolumes": "c0ffee", "mayBeCopied": True},
+            {"kvcluster.dev/adopt-volumes": "c0ffee"},
+            "Use detach",
+        ),
+    ],
+)
+def test_requests_depend_on_no_wording(
+    apps: Namespace, command: str, advice: Json, asked: Json, warning: str
+) -> None:
+    apps.cluster()
+    apps.report(serves=False, reason="ForeignVolume", message=ADVICE, advice=advice)
+
+    def refuse() -> None:
+        assert apps.take_request() == asked
+        about = {"kind": "KVCluster", "namespace": apps.name, "uid": apps.live()["metadata"]["uid"]}
+        metadata = {"name": "refused", "annotations": asked}
+        apps.create(
+            "Event", "", metadata=metadata, involvedObject=about, reason="RequestRefused", message="reworded"
+        )
+
+    text = apps.fails(f"{command} --yes", refuse)
+    assert (warning in text, "reworded" in text) == (True, True)
 
 
 def test_a_refused_switch_fails_and_can_be_tried_again(apps: Namespace) -> None:

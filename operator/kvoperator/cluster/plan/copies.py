@@ -26,9 +26,11 @@ from kvoperator.model.actions import (
     PatchClaim,
     PatchPod,
 )
+from kvoperator.model.causes import Cause
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.refusals import is_format_refused
+from kvoperator.model.restore import Failure
 
 __all__ = ["chosen_claim", "handle_copy"]
 
@@ -221,9 +223,9 @@ def _wait_for_member(context: Context, ordinal: int) -> Decision:
         return wait(message, reason=Reason.COPY)
     problem = (observed.obstacle(ordinal) or observed.member_problem or "starting").rstrip(".")
     message = f"waiting for {name} to start as the only member: {problem}"
-    if (pod is not None and pod.has_failed) or " failed: " in problem:  # as in a kubelet's "mount failed: "
+    if pod is not None and (pod.has_failed or pod.cause in (Cause.INIT_FAILED, Cause.MOUNT_FAILED)):
         advice = f"To use another member's data: {context.command_to_annotate(_REQUEST, None)}"
-        if "No space left" in problem:
+        if pod.init_failure == Failure.NO_SPACE:
             claim = names.claim_name(observed.name, ordinal)
             advice = f"Make room for the data a second time: kubectl edit pvc {claim} -n {observed.namespace}"
         return wait(f"{message}. {advice}", reason=Reason.COPY)

@@ -10,7 +10,9 @@ from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.actions import Action
+from kvoperator.model.advice import Advice
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
+from kvoperator.model.messages import WITHOUT_PLUGIN
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, Operation, OperationType, Step, from_timestamp
@@ -118,7 +120,7 @@ class Context:
         member = "<pod>" if ordinal is None else self.pod_name(ordinal)
         observed = self.observed
         return (
-            f"kubectl kv {_COMMANDS[annotation]} {member} -n {observed.namespace}. Without the plugin: "
+            f"kubectl kv {_COMMANDS[annotation]} {member} -n {observed.namespace}{WITHOUT_PLUGIN}"
             f"kubectl annotate kvcluster {observed.name} {annotation}={member} -n {observed.namespace} "
             "--overwrite"
         )
@@ -152,6 +154,7 @@ class Decision:
     cluster_id: ClusterId | None = None
     """Cluster ID to record in the status. Such a decision has no action."""
     requeue_after_s: float = REQUEUE_WAITING_S
+    advice: Advice | None = None
     admits_lanes: bool = False
     """The other lanes may act, even if this decision comes from a rule that otherwise stops them all."""
 

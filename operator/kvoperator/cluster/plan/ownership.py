@@ -10,7 +10,9 @@ from kvoperator.cluster.plan.network import is_name_taken, wanted_policy
 from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, PatchClaim
+from kvoperator.model.advice import Advice
 from kvoperator.model.conditions import Reason
+from kvoperator.model.messages import WITHOUT_PLUGIN
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.status import parse_id
 
@@ -143,7 +145,7 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
     if observed.workload is None:
         foreign = [claim for claim in observed.claims if claim.cluster_uid != observed.uid]
         if foreign:
-            return wait(_foreign_volumes(observed, foreign), reason=Reason.FOREIGN_VOLUME)
+            return _foreign_volumes(observed, foreign)
         is_lost = not observed.claims and observed.status.cluster_id is None and former_id(observed)
         if is_lost and not (context.spec.backup and context.spec.backup.restores_itself):
             # Perhaps a backup is still being restored. A new cluster would create empty volumes with the same
@@ -157,7 +159,7 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
     return None
 
 
-def _foreign_volumes(observed: Observed, foreign: Sequence[ObservedClaim]) -> str:
+def _foreign_volumes(observed: Observed, foreign: Sequence[ObservedClaim]) -> Decision:
     marked = sorted(foreign, key=lambda claim: claim.cluster_id is None)
     former = next((one for claim in marked if (one := _former_cluster(claim))), "unknown")
     left = [claim for claim in foreign if _is_of(claim, former)]
@@ -173,13 +175,15 @@ def _foreign_volumes(observed: Observed, foreign: Sequence[ObservedClaim]) -> st
         "If the volumes were copied from another namespace, adopt-volumes could disturb the original, so "
         f"use the annotation {request} instead. "
     )
-    return (
+    message = (
         f"an earlier cluster of this name has left {what}. {warning if may_be_copied else ''}"
-        f"To continue with that cluster: kubectl kv adopt {observed.name} -n {observed.namespace}. "
-        f"Without the plugin: kubectl annotate kvcluster {observed.name} "
+        f"To continue with that cluster: kubectl kv adopt {observed.name} -n {observed.namespace}"
+        f"{WITHOUT_PLUGIN}kubectl annotate kvcluster {observed.name} "
         f"{names.ANNOTATION_ADOPT_VOLUMES}={former} -n {observed.namespace}. "
         f"To begin without data: kubectl delete pvc {claims} -n {observed.namespace}"
     )
+    advice = Advice(adoptVolumes=former, mayBeCopied=may_be_copied)
+    return replace(wait(message, reason=Reason.FOREIGN_VOLUME), advice=advice)
 
 
 def _name_of(live: object) -> str:

@@ -27,6 +27,7 @@ from kvoperator.cluster.plan.repair import fault_of
 from kvoperator.cluster.plan.request import accept, refuse, request_of, under_way
 from kvoperator.cluster.plan.view import Health
 from kvoperator.model.actions import DeleteClaim, DeletePod, PatchClaim
+from kvoperator.model.advice import Advice
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_FORCED_MEMBER, ANNOTATION_RECOVER_FROM, ordinal_of, pod_name
 from kvoperator.model.observed import Membership, Observed, ObservedPod
@@ -36,6 +37,7 @@ __all__ = [
     "delete_pods_of_other_steps",
     "forced_member",
     "recover",
+    "recovery_advice",
     "recovery_hint",
     "take_recover_request",
     "with_forgotten_recovery",
@@ -171,25 +173,44 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
     return ". ".join([problem, _applied_text(context), *advice])
 
 
+def _fixed_choice(context: Context) -> int | None:
+    """The member of a recovery that can't be changed any more."""
+    operation = context.operation
+    if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
+        return operation.ordinal
+    return None
+
+
+def _best_survivor(context: Context) -> int | None:
+    # Pods that were just stopped or scaled down may be on their way back.
+    if context.unavailable_s < START_S or _fixed_choice(context) is not None:
+        return None
+    applied = _applied(context)
+    return max(applied, key=lambda n: (applied[n], not _loses_volume(context, n)), default=None)
+
+
+def recovery_advice(context: Context) -> Advice | None:
+    """For a cluster without a quorum."""
+    best = _best_survivor(context)
+    if best is None or _loses_volume(context, best) or _ready_quorum(context):
+        return None
+    applied = {context.pod_name(n): index for n, index in _applied(context).items()}
+    return Advice(recoverFrom=context.pod_name(best), appliedEntries=applied)
+
+
 def recovery_hint(context: Context) -> str:
     """Sentences to append to a message about a lost quorum: what to check, and how to recover."""
-    operation, leaderless = context.operation, _leaderless(context)
-    if operation and operation.type is OperationType.RECOVER and not _can_choose_again(context, operation):
-        return f". A recovery from {context.pod_name(operation.ordinal)} is under way"
-    # Pods that were just stopped or scaled down may be on their way back.
-    if context.unavailable_s < START_S:
-        return ""
-    applied = _applied(context)
-    best = max(applied, key=lambda n: (applied[n], not _loses_volume(context, n)), default=None)
-    if best is None:
+    if (chosen := _fixed_choice(context)) is not None:
+        return f". A recovery from {context.pod_name(chosen)} is under way"
+    if (best := _best_survivor(context)) is None:
         return ""
     hint = f". {_how_to_keep_volume(context, best)}" if _loses_volume(context, best) else ""
-    if len(leaderless) >= max(2, quorum_of(len(context.observed.status.member_ids))):
+    if len(_leaderless(context)) >= max(2, quorum_of(len(context.observed.status.member_ids))):
         hint += (
             ". Enough members are running, but they can't elect a leader. Check that they reach each other "
             "on port 2380: NetworkPolicies, DNS, peer certificates"
         )
-    if _loses_volume(context, best) or _ready_quorum(context):
+    if recovery_advice(context) is None:
         return hint
     command = context.command_to_annotate(ANNOTATION_RECOVER_FROM, best)
     return (

@@ -15,7 +15,7 @@ from kvoperator.cluster.plan.decision import KEEP, START_S, Context, Decision
 from kvoperator.cluster.plan.hibernation import with_hibernation
 from kvoperator.cluster.plan.network import network_hint, peer_port_problem, policies_respected
 from kvoperator.cluster.plan.quorum import quorum_of
-from kvoperator.cluster.plan.recovery import recovery_hint
+from kvoperator.cluster.plan.recovery import recovery_advice, recovery_hint
 from kvoperator.cluster.plan.repair import faults
 from kvoperator.cluster.plan.units import unit_conditions
 from kvoperator.cluster.plan.upgrade import upgrade_conditions
@@ -23,6 +23,7 @@ from kvoperator.cluster.plan.view import Health
 from kvoperator.manifests.images import version_of
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
+from kvoperator.model.advice import Advice
 from kvoperator.model.causes import is_about_missing_class, is_about_quota
 from kvoperator.model.conditions import (
     MAX_MESSAGE_LENGTH,
@@ -111,7 +112,7 @@ def report(
         survives=risk.survives(redundancy),
         voter_zones=risk.voter_zones(context),
         writes_at_risk=risk.writes_at_risk(context, sections.get("backup") or {}, of_lanes),
-        sections=sections,
+        sections={**sections, "advice": decision.advice or _advice(context, available)},
         members=_members(context),
         voters=len(view.membership.voters) if view.membership else None,
         learners=len(view.membership.learners) if view.membership else None,
@@ -123,6 +124,13 @@ def report(
         operation=operation,
         operation_target=context.pod_name(operation.ordinal) if operation is not None else "",
     )
+
+
+def _advice(context: Context, available: Condition) -> Advice | None:
+    if context.spec.is_hibernated or context.observed.active_restore:
+        return None
+    is_silent = available.reason == Reason.UNREACHABLE and not context.observed.member_problem
+    return recovery_advice(context) if is_silent or available.reason == Reason.QUORUM_LOST else None
 
 
 def _version(observed: Observed) -> str:

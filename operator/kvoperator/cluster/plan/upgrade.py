@@ -26,6 +26,7 @@ from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import CreateSnapshot, DeletePod
 from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
+from kvoperator.model.messages import WITHOUT_PLUGIN
 from kvoperator.model.observed import Observed, ObservedPod
 from kvoperator.model.snapshot import SnapshotPhase
 from kvoperator.model.spec import ClusterSpec
@@ -265,7 +266,7 @@ def _describe(context: Context, upgrade: Upgrade) -> tuple[Reason, str]:
     attempt = int(upgrade.attempt) + 1 if upgrade.attempt.isdecimal() else 1
     advice = (
         f"Correct spec.version, or try again: kubectl kv retry-upgrade {observed.name} "
-        f"-n {observed.namespace}. Without the plugin: kubectl annotate kvcluster {observed.name} "
+        f"-n {observed.namespace}{WITHOUT_PLUGIN}kubectl annotate kvcluster {observed.name} "
         f"{ANNOTATION_RETRY}={attempt} -n {observed.namespace} --overwrite"
     )
     if upgrade.phase is UpgradePhase.REFUSED:

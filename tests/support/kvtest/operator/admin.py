@@ -84,6 +84,10 @@ class Administrator:
         annotate = re.search(r"kubectl annotate kvcluster demo (\S+)=([\w-]+)", message)
         remove = re.search(r"etcdctl member remove (\w+)", message)
         delete = re.search(r"kubectl delete pvc ([\w -]+) -n", message)
+        typed = {names.ANNOTATION_RECOVER_FROM: "recoverFrom", names.ANNOTATION_ADOPT_VOLUMES: "adoptVolumes"}
+        advice = self.world.status().get("advice", {})
+        if annotate and annotate[1] in typed and advice.get(typed[annotate[1]]) != annotate[2]:
+            raise InvariantError(f"status.advice is {advice}, but the message says: {message}")
         if f"{names.ANNOTATION_IDENTITY}-" in message:
             self.world.kube.update(
                 CLUSTERS, self._cluster(), lambda one: one["metadata"]["annotations"].clear()
