@@ -11,8 +11,8 @@ from kvclient.endpoints import DEFAULT_ENDPOINT
 from kvclient.output.formats import FORMATS
 from kvclient.output.stdout import flush, for_stderr
 
-from kvtools.ctl.session import CommandFailedError, Session, describe, say
-from kvtools.ctl.unused import refuse_repeats
+from kvtools.ctl.session import CommandFailedError, Session, describe, say, warn
+from kvtools.ctl.unused import warn_of_lone_password, warn_of_repeats
 from kvtools.ctl.values import DURATION, HEX_ID, REVISION
 
 __all__ = [
@@ -179,7 +179,7 @@ def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
     found = ctx.ensure_object(Session)
     if param.name == "endpoints" and value and not "".join(value).strip(", \t"):
         # Probably a shell variable that isn't set.  The default might be another cluster.
-        raise click.UsageError("--endpoints is empty", ctx)
+        warn("--endpoints is empty, so the default applies")
     if value not in (None, ()):
         setattr(found, param.name or "", value)
 
@@ -196,8 +196,7 @@ class KvctlCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         args = without_truth_values(self.params, args)
         try:
-            if not ctx.resilient_parsing:
-                refuse_repeats(ctx, args)
+            warn_of_repeats(ctx, args)
             return super().parse_args(ctx, list(args))
         except click.NoSuchOption as error:
             if not error.option_name.startswith("--"):
@@ -205,6 +204,11 @@ class KvctlCommand(click.Command):
                 text = f"No such option '{given}'. If it is a value, put a double dash before it: -- {given}"
                 raise click.NoSuchOption(given, text, ctx=ctx) from None
             raise
+
+    def invoke(self, ctx: click.Context) -> Any:
+        options = ctx.ensure_object(Session)
+        warn_of_lone_password(options.user, options.password)
+        return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         records = [
@@ -274,7 +278,9 @@ class LazyGroup(click.Group):
         return _command(self.lazy_commands[cmd_name][0])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, without_truth_values(self.params, args))
+        args = without_truth_values(self.params, args)
+        warn_of_repeats(ctx, args)
+        return super().parse_args(ctx, args)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

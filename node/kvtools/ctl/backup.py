@@ -25,7 +25,7 @@ from kvtools.ctl.archive_options import (
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
 from kvtools.ctl.snapshot import restore as restore_snapshot
-from kvtools.ctl.unused import refuse_options
+from kvtools.ctl.unused import warn_of_options
 from kvtools.ctl.values import DURATION
 
 if TYPE_CHECKING:
@@ -265,7 +265,7 @@ def restore(
     ):
         raise click.UsageError("--bump-revision and --mark-compacted need each other, and --data-dir")
     if snapshot_file:
-        refuse_options(member, "needs --data-dir")
+        warn_of_options(member, "needs --data-dir")
     point = replace(point, allows_earlier_users=allow_earlier_users)
     catalog = archive.catalog_for(point)
     if snapshot_file is not None:

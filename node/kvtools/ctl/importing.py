@@ -27,9 +27,22 @@ _PIECE_BYTES = 1 << 20
 _EXIT_INVALID_INPUT = 3
 
 
+def _only_prefix(_: click.Context, __: click.Parameter, prefixes: tuple[str, ...]) -> str | None:
+    """The prefix decides what is pruned, so a second one must not replace the first."""
+    if len(prefixes) > 1:
+        raise click.UsageError("this command takes only one --prefix")
+    return prefixes[0] if prefixes else None
+
+
 @click.command("import", cls=KvctlCommand)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
-@click.option("--prefix", metavar="PREFIX", help="Refuse the file if a key doesn't begin with this.")
+@click.option(
+    "--prefix",
+    metavar="PREFIX",
+    multiple=True,
+    callback=_only_prefix,
+    help="Refuse the file if a key doesn't begin with this.",
+)
 @click.option(
     "--prune", is_flag=True, help="Remove the keys of --prefix that are not in the file and have no lease."
 )

@@ -7,6 +7,7 @@ import signal
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import aclosing, asynccontextmanager
+from itertools import takewhile
 from typing import Any, Final
 
 import click
@@ -20,7 +21,7 @@ from kvclient.session import Session
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.app import KvctlCommand
-from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.ctl.session import CommandFailedError, say, session, warn
 
 __all__ = ["elect", "lock"]
 
@@ -28,7 +29,44 @@ _EXIT_CANNOT_RUN: Final = 1
 _LOST: Final = "the lock was lost while the command ran, so somebody else may have held it"
 
 
-@click.command("lock", cls=KvctlCommand)
+class _LockCommand(KvctlCommand):
+    """As in etcdctl, options after COMMAND are kvctl's.  Scripts rely on that, but it surprises people."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        words = [] if ctx.resilient_parsing else self._after_program(args)
+        options = [word for word in takewhile("--".__ne__, words) if word.startswith("-") and word != "-"]
+        advice = "to pass it on, put a double dash before the command: lock NAME -- COMMAND"
+        if asks_help := [word for word in options if word in ctx.help_option_names]:
+            # The help would end kvctl with status 0, without running COMMAND.
+            raise click.UsageError(f"{asks_help[0]} would go to kvctl, not to the command; {advice}", ctx)
+        if options:
+            # Without its value, which may be a password.
+            name = options[0].partition("=")[0] if options[0].startswith("--") else options[0][:2]
+            warn(f"{name} goes to kvctl, not to the command; {advice}")
+        elif "--" in words:
+            warn(f"-- goes to kvctl, not to the command; {advice}")
+        return super().parse_args(ctx, args)
+
+    def _after_program(self, args: list[str]) -> list[str]:
+        """Return the words after COMMAND; none if a double dash comes before it."""
+        with_value = {
+            name
+            for param in self.params
+            if isinstance(param, click.Option) and not param.is_flag
+            for name in param.opts
+        }
+        words, has_name = iter(args), False
+        for word in takewhile("--".__ne__, words):
+            if word in with_value:
+                next(words, None)
+            elif not word.startswith("-"):
+                if has_name:
+                    return list(words)
+                has_name = True
+        return []
+
+
+@click.command("lock", cls=_LockCommand)
 @click.argument("name")
 @click.argument("program", nargs=-1, type=click.UNPROCESSED, metavar="[COMMAND [ARGUMENT]...]")
 @click.option(

@@ -13,7 +13,7 @@ from kvnode import __version__
 from kvtools.ctl.app import KvctlCommand, LazyGroup, global_options
 from kvtools.ctl.endpoint import chosen_endpoints, follow_state
 from kvtools.ctl.session import CommandFailedError, session
-from kvtools.ctl.unused import refuse_options
+from kvtools.ctl.unused import warn_of_options
 from kvtools.ctl.values import HEX_ID
 
 __all__ = ["alarm", "defrag", "help_", "move_leader", "options", "version"]
@@ -56,10 +56,10 @@ def move_leader(member_id: int) -> None:
 def defrag(cluster: bool, data_dir: Path | None, wal_dir: Path | None) -> None:
     """Return unused disk space to the file system, one endpoint after the other."""
     if data_dir is not None:
-        refuse_options(["cluster"], "can't be used with --data-dir")
+        warn_of_options(["cluster"], "can't be used with --data-dir")
         _defragment_offline(data_dir, wal_dir)
         return
-    refuse_options(["wal_dir"], "needs --data-dir")
+    warn_of_options(["wal_dir"], "needs --data-dir")
 
     async def run(client: Client) -> list[EndpointDefrag]:
         reports = []

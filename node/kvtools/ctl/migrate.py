@@ -21,8 +21,8 @@ from kvclient.tokens import Credentials
 from kvnode.pb.follow_pb2 import FollowState, FollowStatusResponse
 
 from kvtools.ctl.app import LazyGroup, global_options
-from kvtools.ctl.session import CommandFailedError, ask_password, session
-from kvtools.ctl.unused import refuse_options
+from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
+from kvtools.ctl.unused import warn_of_lone_password, warn_of_options
 from kvtools.ctl.values import DURATION
 
 if TYPE_CHECKING:
@@ -52,10 +52,12 @@ def _source_option(name: str, metavar: str, text: str) -> click.Option:
 
 def _follow(**params: Any) -> None:
     context = click.get_current_context()
+    warn_of_lone_password(params["from_user"], params["from_password"], "--from-")
     if context.invoked_subcommand is not None:
         of_follower = "pass_on", "max_pause", "scratch_dir", "replace_copy_at"
-        refuse_options(of_follower, f"is for the kvctl that follows, not for {context.invoked_subcommand}")
+        warn_of_options(of_follower, f"is for the kvctl that follows, not for {context.invoked_subcommand}")
         return
+    warn_of_lone_password(session().user, session().password)
     if not params["from"]:
         raise click.UsageError("give the source's endpoints with --from, or the command status or switch")
     from kvtools.migrate.follower import Follower
@@ -92,13 +94,13 @@ async def _follow_and_look_back(follower: "Follower", source: Client) -> None:
     try:
         if state.was_forced or await has_own_fence(source):
             return
-        _warn(_ALARM_ONLY)
+        warn(_ALARM_ONLY)
         if duration_s := await renewal_period_s(source):
             click.echo(f"Watching the source's leases for {duration_s:g} s.", err=True)
             if found := await find_stragglers(source, duration_s):
-                _warn(found)
+                warn(found)
     except (FollowError, KvClientError) as error:
-        _warn(f"it is unknown whether clients are left at the source: {error}")
+        warn(f"it is unknown whether clients are left at the source: {error}")
 
 
 async def _run_until_signal(follower: "Follower", source: Client) -> None:
@@ -219,11 +221,7 @@ def _print_following(found: FollowStatusResponse) -> None:
 
 def _warn_of_probes(found: FollowStatusResponse) -> None:
     if found.state.phase == FollowState.FOLLOWING and not found.spares_probes:
-        _warn(_PROBES)
-
-
-def _warn(text: str) -> None:
-    click.echo(f"Warning: {text}.", err=True)
+        warn(_PROBES)
 
 
 @migrate.command("switch")
@@ -258,7 +256,7 @@ def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: flo
             _warn_of_probes(before)
             _print_switched(await control.switch(client, timeout_s=timeout, skips_hash=skip_hash_check))
             if not before.spares_probes:
-                _warn(_ALARM_ONLY)
+                warn(_ALARM_ONLY)
         if watch_source:
             await _watch_source(before.state, source_options, watch_source)
 
@@ -294,7 +292,7 @@ async def _repeat_switch(state: FollowState, params: dict[str, Any], *, force: b
         async with _former_source(state, params) as source:
             await check_finished_move(source, state)
             if not await has_own_fence(source):
-                _warn(_ALARM_ONLY)
+                warn(_ALARM_ONLY)
     except FollowError as error:
         raise FollowError(f"{refusal}  Another move needs a new cluster ({error})") from None
     except (KvClientError, click.UsageError) as error:
@@ -315,7 +313,7 @@ def _former_source(state: FollowState, params: dict[str, Any]) -> Client:
 
 
 def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
-    _warn("it is unknown whether the source still runs, or whether another standby has taken over too")
+    warn("it is unknown whether the source still runs, or whether another standby has taken over too")
     seen = max(before.source_revision, state.switched_revision)
     if not session().is_plain:
         revisions = {"revision": state.switched_revision, "source_revision": seen}

@@ -11,6 +11,7 @@ from kvclient.tokens import Credentials
 
 from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.session import ask_password, session
+from kvtools.ctl.unused import warn_of_lone_password
 
 __all__ = ["make_mirror"]
 
@@ -50,8 +51,7 @@ def make_mirror(destination: str, **params: Any) -> None:
     """
     if params["no_dest_prefix"] and params["dest_prefix"]:
         raise click.UsageError("--dest-prefix and --no-dest-prefix can't be used together")
-    if params["dest_password"] and not params["dest_user"]:
-        raise click.UsageError("--dest-password needs --dest-user")
+    warn_of_lone_password(params["dest_user"], params["dest_password"], "--dest-")
     replacement = params["dest_prefix"] or None
     if params["no_dest_prefix"]:
         replacement = ""

@@ -11,7 +11,7 @@ from kvclient.output.printer import AnswerView
 from kvnode.pb import auth_pb2, rpc_pb2
 
 from kvtools.ctl.app import LazyGroup
-from kvtools.ctl.session import session
+from kvtools.ctl.session import session, warn
 
 __all__ = ["role", "role_view"]
 
@@ -92,6 +92,10 @@ def grant_permission(name: str, access: str, **params: Any) -> None:
 @_takes_range
 def revoke_permission(name: str, **params: Any) -> None:
     """Revoke a permission.  KEY and RANGE_END must be the same as when it was granted."""
+    if params["range_end"] and not params["key"]:
+        # Up to 0.2.0, a grant ignored this end too.  The same arguments must still revoke it.
+        warn("RANGE_END is ignored: it needs a KEY that isn't empty")
+        params["range_end"] = None
     keys = _keys(params)
     response = session().run(lambda client: client.auth.revoke_permission(name, keys))
     key, end = params["key"], keys.range_end.decode("utf-8", "surrogateescape")

@@ -26,6 +26,7 @@ __all__ = [
     "describe",
     "say",
     "session",
+    "warn",
 ]
 
 T = TypeVar("T")
@@ -239,6 +240,10 @@ def say(text: str) -> None:
     """Tell a person at a terminal what kvctl waits for.  Scripts don't get this."""
     if sys.stderr.isatty():
         click.echo(text, err=True)
+
+
+def warn(text: str) -> None:
+    click.echo(f"Warning: {text}.", err=True)
 
 
 def ask_password(prompt: str, *, exit_code: int = 1) -> str:

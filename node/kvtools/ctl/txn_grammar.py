@@ -16,7 +16,7 @@ from kvclient.txn import Sign, compare_create, compare_lease, compare_mod, compa
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl import kv
-from kvtools.ctl.unused import refuse_global_options
+from kvtools.ctl.unused import check_global_options
 from kvtools.ctl.values import BLANKS, split_words, unquote
 
 __all__ = ["Operation", "TransactionText", "parse_compare", "parse_operation"]
@@ -94,7 +94,7 @@ def parse_operation(line: str) -> Operation:
         # No parent context, because only the request's own options apply inside a transaction.
         # --help would end kvctl with status 0, without running the transaction.
         ctx = commands[name].make_context(name, list(arguments), help_option_names=[])
-        refuse_global_options(ctx)
+        check_global_options(ctx)
         params = ctx.params
         match name:
             case "get":

@@ -15,7 +15,7 @@ import click
 from kvclient.client import Client
 
 from kvtools.ctl.app import KvctlCommand
-from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.ctl.session import CommandFailedError, say, session, warn
 
 __all__ = ["ui"]
 
@@ -95,5 +95,5 @@ def _listener(host: str, port: int, listen: str) -> socket.socket:
         reason = str(getattr(error, "strerror", error)).partition(" (while")[0]
         raise CommandFailedError(f"cannot listen on {listen}: {reason.lower()} (--listen)") from None
     if not ipaddress.ip_address(listener.getsockname()[0]).is_loopback:
-        click.echo(f"Warning: other machines can reach {listen}, and the console has no TLS.", err=True)
+        warn(f"other machines can reach {listen}, and the console has no TLS")
     return listener

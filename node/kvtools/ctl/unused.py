@@ -1,4 +1,7 @@
-"""Refuses options that a command would accept and then not use."""
+"""Names the options that a command accepts and then doesn't use.
+
+Scripts often pass one list of options to several commands, and get the right result.  So these are warnings.
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -6,30 +9,51 @@ from collections.abc import Iterable
 import click
 from click.core import ParameterSource
 
-__all__ = ["refuse_global_options", "refuse_options", "refuse_repeats"]
+from kvtools.ctl.session import Session, session, warn
+
+__all__ = ["check_global_options", "warn_of_lone_password", "warn_of_options", "warn_of_repeats"]
 
 
-def refuse_options(names: Iterable[str | None], reason: str, ctx: click.Context | None = None) -> None:
-    """Fail if one of these parameters was typed.  ``reason`` continues a sentence about it."""
+def warn_of_options(names: Iterable[str | None], reason: str, ctx: click.Context | None = None) -> None:
+    """Warn of each of these parameters that was typed.  ``reason`` continues a sentence about it."""
     ctx = ctx or click.get_current_context()
     typed = {name for name in names if name and ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}
     for param in ctx.command.params:
         if param.name in typed:
-            raise click.UsageError(f"{max(param.opts, key=len)} {reason}")
+            warn(f"{max(param.opts, key=len)} is ignored: it {reason}")
 
 
-def refuse_global_options(ctx: click.Context) -> None:
-    """For a command on a line of standard input, which can't have its own cluster, user or output."""
-    names = (param.name for param in ctx.command.params if not param.expose_value)
-    refuse_options(names, "belongs on kvctl's own command line", ctx)
+def warn_of_lone_password(user: str | None, password: str | None, option_prefix: str = "--") -> None:
+    if password and not user:
+        warn(f"{option_prefix}password is ignored: it needs {option_prefix}user")
 
 
-def refuse_repeats(ctx: click.Context, args: list[str]) -> None:
+def check_global_options(ctx: click.Context) -> None:
+    """For a command on a line of standard input, which can't have its own cluster, user or output.
+
+    Raises:
+        click.UsageError: The line would run elsewhere than it says, or as another user.
+    """
+    line, reason = ctx.ensure_object(Session), "belongs on kvctl's own command line"
+    if line.endpoints and not _addresses(line) & _addresses(session()):
+        raise click.UsageError(f"--endpoints {reason}")
+    if line.user and line.user.partition(":")[0] != (session().user or "").partition(":")[0]:
+        raise click.UsageError(f"--user {reason}")
+    warn_of_options((param.name for param in ctx.command.params if not param.expose_value), reason, ctx)
+
+
+def _addresses(options: Session) -> set[str]:
+    return {endpoint.rpartition("://")[2] for endpoint in options.endpoint_list}
+
+
+def warn_of_repeats(ctx: click.Context, args: list[str]) -> None:
     """An option's last value counts.  But with a prefix or a list, people expect all values to count."""
+    if ctx.resilient_parsing:
+        return
     _, _, typed = ctx.command.make_parser(ctx).parse_args(list(args))
     for param, count in Counter(typed).items():
         if count > 1 and isinstance(param, click.Option) and not (param.multiple or param.is_flag):
             if "[," in (param.metavar or ""):
-                raise click.UsageError(f"give {param.opts[0]} once, with commas between its values", ctx)
-            if "--prefix" in param.opts:
-                raise click.UsageError("this command takes only one --prefix", ctx)
+                warn(f"only the last {param.opts[0]} counts; put commas between several values")
+            elif "--prefix" in param.opts:
+                warn("only the last --prefix counts")

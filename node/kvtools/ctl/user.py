@@ -10,7 +10,7 @@ from kvclient.output.stdout import write_line
 
 from kvtools.ctl.app import LazyGroup
 from kvtools.ctl.role import role_view
-from kvtools.ctl.session import CommandFailedError, ask_password, session
+from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.stdin import read_line, remaining_lines
 
 __all__ = ["user"]
@@ -35,8 +35,8 @@ def add(name: str, interactive: bool, new_user_password: str, no_password: bool)
     """Create the user NAME.  You can give the password as NAME:PASSWORD."""
     password: str | None = None
     if new_user_password and no_password:
-        raise click.UsageError("--new-user-password and --no-password can't be used together")
-    if new_user_password:
+        warn("--new-user-password is ignored: it can't be used with --no-password")
+    elif new_user_password:
         password = new_user_password
     elif not no_password:
         first, separator, rest = name.partition(":")
@@ -130,7 +130,7 @@ def _password_from_stdin() -> str:
         raise ValueError("the password on standard input is not UTF-8")
     # Scripts often send the password twice, as the terminal asks for it.
     if any(line != password for line in remaining_lines()):
-        raise ValueError("standard input has several lines, and a password must be one line")
+        warn("standard input has several lines, and only the first is the password")
     return password
 
 

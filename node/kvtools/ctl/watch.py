@@ -20,8 +20,8 @@ from kvnode.pb import kv_pb2
 
 from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.kv import key_range_of
-from kvtools.ctl.session import CommandFailedError, say, session
-from kvtools.ctl.unused import refuse_global_options, refuse_options
+from kvtools.ctl.session import CommandFailedError, say, session, warn
+from kvtools.ctl.unused import check_global_options, warn_of_options
 from kvtools.ctl.values import TIME, split_words
 
 __all__ = ["run_for_events", "watch"]
@@ -93,7 +93,9 @@ def watch(interactive: bool, more_keys: tuple[str, ...], **params: Any) -> None:
     if interactive:
         if params["key"] is not None:
             raise click.UsageError("KEY can't be used with --interactive")
-        refuse_options(["more_keys", *params], "belongs on the line of each watch, with --interactive")
+        if params["since"] is not None:
+            raise click.UsageError("--since belongs on the line of each watch, with --interactive")
+        warn_of_options(["more_keys", *params], "belongs on the line of each watch, with --interactive")
         if program:
             raise click.UsageError("the command belongs on the line of each watch, with --interactive")
         try:
@@ -220,7 +222,7 @@ async def _interactive(client: Client) -> None:
                     continue
                 if words[0] == "progress":
                     if words[1:]:
-                        raise ValueError("progress takes no arguments")
+                        warn("the arguments of progress are ignored")
                     for watcher in watchers:
                         await watcher.request_progress()
                     continue
@@ -272,5 +274,5 @@ def _parse_line(words: Sequence[str]) -> list[_Wanted]:
     if words[0] != "watch":
         raise ValueError("use watch or progress")
     ctx = watch.make_context("watch", list(words[1:]))
-    refuse_global_options(ctx)
+    check_global_options(ctx)
     return _wanted(ctx.meta.get(_EXEC, ()), ctx.params["more_keys"], ctx.params)

@@ -1,4 +1,4 @@
-"""kvctl takes its input whole, or refuses it."""
+"""kvctl takes its input whole, or says what it leaves out."""
 
 import shlex
 import subprocess
@@ -30,6 +30,7 @@ def test_a_unicode_space_is_part_of_a_key(kvctl: Kvctl, space: str) -> None:
         ("\ndel unclear \u00a0\n\n\n".encode(), "looks like a space"),
         (b"\ndel unclear --help\n\n\n", "No such option"),
         (b"\ndel unclear --user=other\n\n\n", "--user belongs on kvctl's own command line"),
+        (b"\ndel unclear --endpoints=unix:other\n\n\n", "--endpoints belongs on kvctl's own command line"),
         (b'value("unclear")=="v"\n\n\ndel unclear\n\n', "malformed comparison"),
         ("\ndel unclear\n\n\n".encode("utf-16"), "UTF-16"),
     ],
@@ -56,7 +57,6 @@ def test_a_transaction_ends_while_its_pipe_is_open(single: ClusterProcesses, res
         ("nobody", b"", "empty password"),
         ("nobody", b"\xef\xbb\xbf \r\nlate\n", "empty password"),
         ("nobody:", b"", "empty password"),
-        ("nobody", b"one\ntwo\n", "several lines"),
         ("nobody", b"caf\xe9\n", "not UTF-8"),
     ],
 )
@@ -68,28 +68,84 @@ def test_an_unclear_password_is_refused(kvctl: Kvctl, name: str, text: bytes, re
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
-        ("get k --endpoints ''", "--endpoints is empty"),
-        ("member update 1 --peer-urls http://a:1 --peer-urls http://b:1", "give --peer-urls once"),
         ("import - -y --prefix a --prefix b", "only one --prefix"),
-        ("user add nobody --no-password --new-user-password=x", "can't be used together"),
         ("role grant-permission nobody read '' m --prefix", "unexpected endkey"),
         ("role grant-permission nobody read '' m", "RANGE_END needs a KEY"),
-        ("watch -i --prefix", "--prefix belongs on the line"),
         ("watch -i -- true", "the command belongs on the line"),
-        ("migrate --max-pause 1s switch", "--max-pause is for the kvctl that follows"),
-        ("defrag --wal-dir .", "--wal-dir needs --data-dir"),
-        ("defrag --data-dir . --cluster", "--cluster can't be used"),
-        ("make-mirror unix:none --dest-password x", "needs --dest-user"),
-        ("backup restore . --snapshot-file s --name m1", "--name needs --data-dir"),
+        ("lock name df -h", "-h would go to kvctl"),
     ],
 )
-def test_an_argument_that_would_have_no_effect_is_refused(
-    kvctl: Kvctl, command: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
+def test_an_argument_is_refused_if_the_result_would_be_wrong(kvctl: Kvctl, command: str, reason: str) -> None:
     done = kvctl(*shlex.split(command))
     assert reason in done.error_text
     assert done.code == 128
+
+
+@pytest.mark.parametrize(
+    ("command", "warning"),
+    [
+        ("version --endpoints ''", "--endpoints is empty"),
+        ("get k --password hidden", "--password is ignored: it needs --user"),
+        ("migrate --from-password hidden status", "--from-password is ignored: it needs --from-user"),
+        ("migrate --max-pause 1s status", "--max-pause is ignored"),
+        ("migrate --from unix:a --from unix:b status", "only the last --from counts"),
+        ("defrag --wal-dir .", "--wal-dir is ignored"),
+    ],
+)
+def test_a_needless_argument_gets_a_warning(kvctl: Kvctl, command: str, warning: str) -> None:
+    done = kvctl(*shlex.split(command))
+    assert (done.code, done.error_text.count(f"Warning: {warning}")) == (0, 1)
+    assert "hidden" not in done.error_text
+
+
+@pytest.mark.parametrize(
+    ("command", "needless"),
+    [
+        ("member update 1 {} --peer-urls http://127.0.0.1:1", "--peer-urls=http://127.0.0.1:2"),
+        ("defrag --data-dir . {}", "--cluster"),
+        ("make-mirror unix:none --dest-cert none {}", "--dest-password=x"),
+        ("backup restore . --snapshot-file s {}", "--name=m1"),
+        ("user add '' --no-password {}", "--new-user-password=x"),
+    ],
+)
+def test_a_needless_argument_does_not_change_an_error(
+    kvctl: Kvctl, command: str, needless: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    plain, done = (kvctl(*shlex.split(command.format(more))) for more in ("", needless))
+    warning, _, rest = done.error_text.partition("\n")
+    assert needless.partition("=")[0] in warning
+    assert (done.code, rest) == (plain.code, plain.error_text)
+
+
+def test_a_transaction_s_line_may_repeat_global_options(kvctl: Kvctl, single: ClusterProcesses) -> None:
+    done = kvctl("txn", stdin=f"\nget none --endpoints {single.endpoints[0]} --hex\n\n\n".encode())
+    assert (done.code, done.error_text.count("is ignored")) == (0, 2)
+
+
+def test_a_permission_that_lost_its_end_is_revoked_with_that_end(kvctl: Kvctl) -> None:
+    kvctl("role", "add", "wide")
+    kvctl("role", "grant-permission", "wide", "read", "", "--prefix")
+    done = kvctl("role", "revoke-permission", "wide", "", "m", "--prefix")
+    kvctl("role", "delete", "wide")
+    assert (done.code, "RANGE_END is ignored" in done.error_text) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("command", "passed", "warning"),
+    [
+        ("--ttl 60 name --hex -- echo a --debug -- -h", "a --debug -- -h", ""),
+        ("name --ttl 60 echo a -", "a -", ""),
+        ("name echo a --ttl=60", "a", "Warning: --ttl goes to kvctl"),
+        ("name --ttl 60 echo a -- b", "a b", "Warning: -- goes to kvctl"),
+    ],
+)
+def test_a_lock_names_what_its_command_does_not_get(
+    kvctl: Kvctl, command: str, passed: str, warning: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    done = kvctl("lock", *command.split())
+    assert (done.code, done.error_text.partition(",")[0]) == (0, warning)
+    assert capfd.readouterr().out == f"{passed}\n"
 
 
 def test_false_turns_a_flag_off(kvctl: Kvctl, space: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,9 +157,11 @@ def test_false_turns_a_flag_off(kvctl: Kvctl, space: str, monkeypatch: pytest.Mo
 
 
 def test_the_lines_of_an_interactive_watch_are_taken_whole(single: ClusterProcesses) -> None:
-    done = run_kvctl(single.endpoints, "watch", "-i", stdin="progress k\nwatch k --hex\n".encode("utf-8-sig"))
-    assert "progress takes no arguments" in done.error_text
-    assert "--hex belongs on kvctl's own command line" in done.error_text
+    done = run_kvctl(
+        single.endpoints, "watch", "-i", "--prefix", stdin="progress k\nwatch k --hex\n".encode("utf-8-sig")
+    )
+    for warning in ("--prefix is ignored", "arguments of progress are ignored", "--hex is ignored"):
+        assert warning in done.error_text
 
 
 def test_a_password_is_its_whole_line(tmp_path: Path) -> None:
@@ -111,5 +169,8 @@ def test_a_password_is_its_whole_line(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path) as cluster:
         twice = f"{password}\r\n{password}\r\n".encode("utf-8-sig")
         call_kvctl(cluster.endpoints, "user", "add", "root", "--interactive=false", stdin=twice)
+        noted = f"{password}\na note\n".encode()
+        done = call_kvctl(cluster.endpoints, "user", "add", "ann", "--interactive=false", stdin=noted)
+        assert (done.code, "only the first is the password" in done.error_text) == (0, True)
         assert call_kvctl(cluster.endpoints, "auth", "enable").code == 0
         assert call_kvctl(cluster.endpoints, "put", "k", "v", f"--user=root:{password}").text == "OK\n"
