@@ -2,7 +2,8 @@
 
 The page sends ``{"id": 1, "call": "folder", "args": {...}}``, and gets ``{"id": 1, "answer": {...}}`` any
 number of times.  A call ends with ``{"id": 1, "end": true}`` or ``{"id": 1, "error": "..."}``.  The page
-stops a call by sending only its ``id``.
+stops a call by sending only its ``id``.  An error has ``"is_maybe_applied": true`` if the result of a write
+is unknown.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from aiohttp import WSCloseCode, WSMsgType, web
-from kvclient.errors import KvClientError
+from kvclient.errors import CompactedError, KvClientError
 
 from kvtools.console import access, drafts, edits, exports, leases, load, records, scans, tree
 from kvtools.console.messages import Answers, Json, RefusedError, from_wire, to_wire
@@ -95,9 +96,10 @@ class Calls:
             return  # The page has left.
         except RefusedError as error:
             last = {"error": str(error)}
+        except CompactedError:
+            last = {"error": "this revision was compacted in the meantime, so the cluster no longer has it"}
         except KvClientError as error:
-            unclear = "; the change may still have been applied" if error.is_maybe_applied else ""
-            last = {"error": error.text + unclear}
+            last = {"error": error.text, "is_maybe_applied": error.is_maybe_applied}
         except Exception as error:
             logger.exception("the call %s failed", request["call"])
             last = {"error": f"the console failed: {error!r}"}

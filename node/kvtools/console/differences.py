@@ -1,6 +1,6 @@
 """Compares two values line by line, in the form in which the console shows them."""
 
-from difflib import SequenceMatcher
+from difflib import Match, SequenceMatcher
 from itertools import takewhile
 from operator import eq
 from typing import Final
@@ -47,23 +47,45 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
         _lines(show(b"/registry/secrets/" if is_masked else key, value, view)["text"]) if value else []
         for value in (old, new)
     )
-    head = max(_shared(before, after) - _CONTEXT_LINES, 0)
-    before, after = before[head:], after[head:]
-    tail = max(_shared(before[::-1], after[::-1]) - _CONTEXT_LINES, 0)
-    before, after = before[: len(before) - tail], after[: len(after) - tail]
-
     lines: list[str | None] = []
-    if is_cut := max(len(before), len(after)) > _MATCHED_LINES:
-        half = _SHOWN_LINES // 2
-        lines = [*(f"-{line}" for line in before[:half]), None, *(f"+{line}" for line in after[:half]), None]
-    else:
-        for group in SequenceMatcher(None, before, after).get_grouped_opcodes(_CONTEXT_LINES):
-            lines += [None] if lines else []
-            for action, old_start, old_end, new_start, new_end in group:
-                lines += [f"{' ' if action == 'equal' else '-'}{line}" for line in before[old_start:old_end]]
-                lines += [f"+{line}" for line in after[new_start:new_end] if action != "equal"]
+    is_cut, half = False, _SHOWN_LINES // 2
+    for group in _Matcher(before, after).get_grouped_opcodes(_CONTEXT_LINES):
+        lines += [None] if lines else []
+        for action, old_start, old_end, new_start, new_end in group:
+            removed, added = before[old_start:old_end], after[new_start:new_end]
+            for sign, part in [(" ", removed)] if action == "equal" else [("-", removed), ("+", added)]:
+                lines += [sign + line for line in part[:half]]
+                if len(part) > half:
+                    is_cut = True
+                    lines.append(None)
     shown = lines[:_SHOWN_LINES]
     return {"lines": shown, "is_cut": is_cut or shown != lines, "is_same": old == new, "is_masked": is_masked}
+
+
+class _Matcher(SequenceMatcher[str]):
+    """Skips equal lines, and matches one window at each change.  So changes may be any distance apart."""
+
+    def __init__(self, before: list[str], after: list[str]) -> None:
+        super().__init__()
+        self._before, self._after = before, after
+
+    def get_matching_blocks(self) -> list[Match]:
+        before, after = self._before, self._after
+        old = new = matched = _shared(before, after)
+        tail = _shared(before[old:][::-1], after[new:][::-1])
+        before, after = before[: len(before) - tail], after[: len(after) - tail]
+        blocks = [Match(0, 0, matched)]
+        while old + new - 2 * matched < _SHOWN_LINES:
+            windows = before[old : old + _MATCHED_LINES], after[new : new + _MATCHED_LINES]
+            found = SequenceMatcher(None, *windows).get_matching_blocks()[:-1]
+            if not found:
+                break
+            blocks += [Match(old + each.a, new + each.b, each.size) for each in found]
+            old, new, _ = blocks.pop()
+            size = _shared(before[old:], after[new:])  # The last block may go on beyond the window.
+            blocks.append(Match(old, new, size))
+            old, new, matched = old + size, new + size, sum(each.size for each in blocks)
+        return [*blocks, Match(len(before), len(after), tail), Match(len(self._before), len(self._after), 0)]
 
 
 def _shared(one: list[str], other: list[str]) -> int:

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from typing import Final
 
-from kvclient.errors import KvClientError
+from kvclient.errors import KvClientError, PermissionDeniedError, QuotaExceededError
 from kvclient.keys import KeyRange, prefix
 from kvclient.txn import compare_create, compare_mod, op_delete, op_get, op_put
 from kvnode.pb import rpc_pb2
@@ -14,7 +14,9 @@ from kvtools.console.store import Store
 
 __all__ = ["copy", "delete", "put", "set_ttl", "weigh"]
 
-_CHANGED: Final = "the key was changed or deleted in the meantime, so nothing was written; look at it again"
+_CHANGED: Final = (
+    "the key was changed or deleted in the meantime, so this attempt wrote nothing; look at it again"
+)
 
 
 def _keys(key: bytes, is_folder: bool) -> KeyRange:
@@ -53,7 +55,9 @@ async def copy(store: Store, key: bytes, revision: int, target: bytes, moves: bo
     )
     if not response.succeeded:
         exists = response.responses[0].response_range.kvs
-        raise RefusedError("the new key exists already, so nothing was written" if exists else _CHANGED)
+        raise RefusedError(
+            "the new key exists already, so this attempt wrote nothing" if exists else _CHANGED
+        )
     yield {"revision": response.header.revision}
 
 
@@ -62,14 +66,22 @@ async def set_ttl(store: Store, key: bytes, revision: int, ttl_s: int) -> Answer
     lease_id = (await store.client.lease.grant(ttl_s)).ID if ttl_s else 0
     write = op_put(key, lease_id=lease_id)
     write.request_put.ignore_value = True
-    # After an error the lease is left to expire: if the write was applied, revoking would delete the key.
-    response = await store.client.txn([compare_mod(key, "=", revision)], [write])
+    try:
+        response = await store.client.txn([compare_mod(key, "=", revision)], [write])
+    except (PermissionDeniedError, QuotaExceededError):
+        # After other errors the write may have been applied, and revoking would delete the key.
+        await _revoke_unused(store, lease_id)
+        raise
     if not response.succeeded:
-        if lease_id:
-            with suppress(KvClientError):
-                await store.client.lease.revoke(lease_id)
+        await _revoke_unused(store, lease_id)
         raise RefusedError(_CHANGED)
     yield {"revision": response.header.revision}
+
+
+async def _revoke_unused(store: Store, lease_id: int) -> None:
+    if lease_id:
+        with suppress(KvClientError):
+            await store.client.lease.revoke(lease_id)
 
 
 async def weigh(store: Store, key: bytes, is_folder: bool) -> Answers:

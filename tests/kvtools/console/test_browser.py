@@ -71,7 +71,8 @@ def page(shared_page: tuple[Page, list[str]]) -> Iterator[Page]:
     yield page
     go(page, "users")  # which resets the other views
     expect(page.get_by_text("No users")).to_be_visible()
-    assert not faults
+    # An answer may be under way when a test closes the socket.
+    assert not [fault for fault in faults if "received after close" not in fault]
 
 
 def go(page: Page, view: str, key: str | bytes = "") -> None:
@@ -175,8 +176,10 @@ def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) ->
     expect(page.locator(".removed, .added")).to_have_text(["- first", "+ mine"])
     kv.put("edited", "theirs", lease_id=lease_id)
     button(page, "Save").click()
-    expect(page.get_by_role("alert")).to_contain_text("Conflict: nothing was saved")
+    expect(page.get_by_role("alert")).to_contain_text("This key was changed in the meantime")
     expect(page.locator(".removed, .added")).to_have_text(["- theirs", "+ mine"])
+    button(page, "Save anyway").dispatch_event("click", {"detail": 2})  # the rest of a double click
+    expect(page.locator("[aria-busy=true]")).to_have_count(0)
     assert kv.get("edited").text == "theirs"
     button(page, "Save anyway").click()
     expect(region(page, "Value")).to_have_text("mine")
@@ -207,6 +210,102 @@ def test_an_edit_changes_only_what_was_typed(page: Page, kv: Client, value: str,
         field.press(key)
     save(page)
     assert kv.get("exact").value == f"{value}x{ending}y".encode()
+
+
+def test_enter_deletes_nothing_and_invisible_characters_are_named(page: Page, kv: Client) -> None:
+    kv.put("blank ", "\ufeffa\xad\n\tb  c")
+    go(page, "key", "blank ")
+    expect(item(page, "blank\\x20")).to_be_visible()
+    button(page, "Edit").click()
+    for key in ("Enter", "Control+End", "ArrowLeft", "ArrowLeft", "Enter", "Control+Enter"):
+        page.get_by_label("New value").press(key)
+    expect(page.locator(".mark")).to_have_text(["BOM", "U+00AD", "SP"])
+    button(page, "Save").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert kv.get("blank ").text == "\n\ufeffa\xad\n\tb \n\t c"
+
+
+def test_a_held_enter_does_not_skip_the_review(page: Page, kv: Client) -> None:
+    go(page, "keys", "held")
+    button(page, "New key").click()
+    page.get_by_label("Key", exact=True).focus()
+    page.keyboard.down("Enter")
+    expect(button(page, "Save")).to_be_focused()
+    page.keyboard.down("Enter")
+    page.keyboard.up("Enter")
+    button(page, "Back to the editor").click()
+    button(page, "Cancel").click()
+    assert kv.get("held") is None
+
+
+def withhold_answer(page: Page, call: str) -> None:
+    """From this call on, the page hears nothing until `deafSocket` is closed."""
+    script = """call => {
+        const { send } = WebSocket.prototype;
+        WebSocket.prototype.send = function (text) {
+            if (JSON.parse(text).call === call) {
+                WebSocket.prototype.send = send;
+                window.deafSocket = Object.assign(this, { onmessage: null });
+            }
+            send.call(this, text);
+        };
+    }"""
+    page.evaluate(script, call)
+
+
+def test_a_write_without_an_answer_is_not_reported_as_failed(page: Page, kv: Client) -> None:
+    kv.put("unanswered", "first")
+    edit(page, "unanswered")
+    retype(page, "second")
+    withhold_answer(page, "put")
+    for name in ("Review changes", "Save", "Back to the editor"):
+        button(page, name).click()
+    page.keyboard.press("Escape")
+    wait_until(lambda: kv.get("unanswered").text == "second", what="the value is saved")
+    page.evaluate("deafSocket.close()")
+    expect(page.get_by_role("dialog")).to_contain_text("The key has this value already")
+    button(page, "Done").click()
+    expect(region(page, "Value")).to_have_text("second")
+    expect(button(page, "Continue editing")).to_be_hidden()
+
+    withhold_answer(page, "copy")
+    button(page, "Rename…").click()
+    page.get_by_label("New name").fill("renamed")
+    button(page, "Rename").click()
+    wait_until(lambda: kv.get("renamed") is not None, what="the key is renamed")
+    page.evaluate("deafSocket.close()")
+    expect(page.get_by_text("This key doesn't exist")).to_be_visible()
+    button(page, "Rename").click()
+    expect(page.get_by_role("dialog")).to_contain_text(re.compile("wrote nothing.*may have been applied"))
+
+
+@pytest.mark.nightly
+def test_a_repeated_deletion_spares_a_key_that_was_written_since(page: Page, kv: Client) -> None:
+    kv.put("again", "first")
+    go(page, "key", "again")
+    withhold_answer(page, "delete")
+    button(page, "Delete…").click()
+    button(page, "Delete 1 key").click()
+    wait_until(lambda: kv.get("again") is None, what="the key is deleted")
+    kv.put("again", "second")
+    page.evaluate("deafSocket.close()")
+    expect(page.locator("pre.code")).to_have_text("second")
+    button(page, "Delete 1 key").click()
+    expect(page.get_by_role("dialog")).to_contain_text("deleted nothing")
+    assert kv.get("again").text == "second"
+
+
+def test_a_compacted_version_does_not_show_another_s_changes(
+    page: Page, kv: Client, cluster: ClusterProcesses
+) -> None:
+    revisions = [kv.put("compacted", value) for value in "abc"]
+    go(page, "key", "compacted")
+    button(page, "History").click()
+    expect(page.locator(".added")).to_have_text("+ c")
+    assert kvctl(cluster, "compaction", str(revisions[-1])).code == 0
+    page.get_by_role("button", name="Version 2 ").click()
+    expect(page.get_by_role("alert")).to_contain_text("compacted in the meantime")
+    expect(region(page, "Difference")).to_be_hidden()
 
 
 def test_a_draft_outlasts_escape_and_broken_json_gets_a_warning(page: Page, kv: Client) -> None:
@@ -285,7 +384,7 @@ def test_a_key_is_created_copied_and_restored_after_its_deletion(page: Page, kv:
 
 @pytest.mark.nightly
 def test_a_user_with_one_prefix_is_told_what_each_page_covers(
-    browser: Browser, new_cluster: Callable[..., ClusterProcesses]
+    browser: Browser, new_cluster: Callable[..., ClusterProcesses], has_times: bool
 ) -> None:
     with new_cluster(flags={"bcrypt-cost": "4"}) as cluster, new_page(browser) as page:
         with Client(cluster.endpoints, timeout_s=60, dial_timeout_s=60) as admin:
@@ -309,6 +408,7 @@ def test_a_user_with_one_prefix_is_told_what_each_page_covers(
                 ("keys", "shop/", "Only keys that you may read", ["New key"]),
                 ("keys", "shop/own/", "Only keys that you may read", ["New key", "Delete…"]),
                 ("usage", "", "in 2 keys", []),
+                ("load", "", "This names only you" if has_times else "counts no load", []),
                 ("leases", "", "shop/own/session", []),
                 ("locks", "", "No locks among your keys", []),
                 ("users", "", "These are your own roles", []),
@@ -318,7 +418,7 @@ def test_a_user_with_one_prefix_is_told_what_each_page_covers(
                 expect(page.get_by_role("button", name=re.compile("Edit|New key|Delete"))).to_have_text(
                     writes
                 )
-                expect(page.get_by_role("alert")).to_have_count(0)
+                expect(page.get_by_role("alert")).to_have_count(int(view == "load" and not has_times))
             assert not [url for url in loaded if "codemirror" in url]
 
 
@@ -331,7 +431,7 @@ def test_a_deletion_takes_no_more_keys_than_it_has_announced(page: Page, kv: Cli
     expect(page.get_by_role("dialog")).to_contain_text("This deletes 2 keys")
     kv.put("old/3", "x")
     button(page, "Delete 2 keys").click()
-    expect(page.get_by_role("alert")).to_contain_text("Nothing was deleted")
+    expect(page.get_by_role("alert")).to_contain_text("deleted nothing")
     button(page, "Delete 3 keys").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
     assert [record.key for record in kv.get_prefix("old")] == ["older"]

@@ -280,6 +280,10 @@ async def test_a_user_with_a_small_permission_sees_just_that(
             assert len((await last(access.access(Store(root, "root"))))["users"]) == 2
             with pytest.raises(PermissionDeniedError):
                 await last(edits.put(store, b"/pub/c", "", 0))
+            granted = (await last(leases.leases(Store(root))))["total"]
+            with pytest.raises(PermissionDeniedError):
+                await last(edits.set_ttl(store, b"/pub/a", 1, 3600))
+            assert (await last(leases.leases(Store(root))))["total"] == granted
             await until_health(Members(client), "Healthy")
 
             with suppress(NoSpaceError):

@@ -157,3 +157,11 @@ def test_a_difference_has_context_and_a_bounded_size() -> None:
     assert lines == [" 2497", " 2498", " 2499", "-2500", "+new", " 2501", " 2502", " 2503"]
     everything = compare(b"key", before, before.replace(b"\n", b"!\n"), reveals=False)
     assert (len(everything["lines"]), everything["is_cut"]) == (2000, True)
+
+
+def test_changes_that_are_far_apart_are_all_shown() -> None:
+    old = [str(number) for number in range(9000)]
+    new = ["first", *old[:1499], *old[1500:5000], "middle", *old[5000:-1], "last"]
+    found = compare(b"key", "\n".join(old).encode(), "\n".join(new).encode(), reveals=False)
+    changed = [line for line in found["lines"] if line and line[0] != " "]
+    assert (changed, found["is_cut"]) == (["+first", "-1499", "+middle", "-8999", "+last"], False)

@@ -26,7 +26,7 @@ export function connect() {
     handle?.(message);
   };
   socket.onclose = () => {
-    running.forEach((handle) => handle({ error: LOST }));
+    running.forEach((handle) => handle({ error: LOST, is_maybe_applied: true }));
     running.clear();
     announce({ isLost: true });
     setTimeout(connect, RETRY_MS);
@@ -58,7 +58,10 @@ function start(call, args, handle) {
 /** Returns the only answer of a call. */
 export function ask(call, args) {
   return new Promise((resolve, reject) => {
-    start(call, args, ({ answer, error }) => (error ? reject(new Error(error)) : answer && resolve(answer)));
+    start(call, args, ({ answer, error, is_maybe_applied }) => {
+      if (error) reject(Object.assign(new Error(error), { isMaybeApplied: is_maybe_applied }));
+      if (answer) resolve(answer);
+    });
   });
 }
 
@@ -66,7 +69,8 @@ export function ask(call, args) {
  * Runs a call while the component is shown, and again when `args` change.  With `args` null, it doesn't run.
  *
  * - `reduce` folds the answers into `data`.  By default, the latest counts.
- * - With `keeps`, a running call is finished first, and `data` stays until the next call has ended.
+ * - With `keeps`, a running call is finished first, and `data` stays until the next call has ended.  After an
+ *   error it stays only if `args` are the same.  Otherwise one version's value would be shown as another's.
  * - With `everyMs`, the call is repeated after that pause, or after a longer one if it is slow.
  */
 export function useCall(call, args = {}, { reduce = (_, answer) => answer, keeps = false, everyMs = 0 } = {}) {
@@ -81,6 +85,7 @@ export function useCall(call, args = {}, { reduce = (_, answer) => answer, keeps
     if (sent === null) return setState({ isRunning: false });
     const begun = performance.now();
     const shown = keeps ? state.data : undefined;
+    const isRepeated = state.request && JSON.stringify(JSON.parse(state.request)[0]) === JSON.stringify(sent);
     let data;
     const update = (changed) => setState({ request: wanted, data: shown ?? data, stop, ...changed });
     let cancel;
@@ -89,7 +94,7 @@ export function useCall(call, args = {}, { reduce = (_, answer) => answer, keeps
     cancel = start(call, sent, ({ answer, error }) => {
       const tookMs = performance.now() - begun;
       if (answer) data = reduce(data, answer);
-      update(answer ? { isRunning: true } : error ? { error, tookMs } : { data, tookMs });
+      update(answer ? { isRunning: true } : error && isRepeated ? { error, tookMs } : { data, error, tookMs });
     });
     return cancel;
   }, [wanted]);

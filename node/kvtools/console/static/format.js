@@ -1,13 +1,13 @@
 // Text for keys and numbers, and the page's addresses.  A key is a string with one character for each byte.
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^\x20-\x7e]/g;
-const INVISIBLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u;
+const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^\x20-\x7e]|(?<=^|\/) | (?=\/|$)/g;
+const INVISIBLE = /[\p{Cc}\p{Cf}\p{Z}]/u;
 
 export const toBytes = (key) => Uint8Array.from(key, (character) => character.charCodeAt(0));
 export const hex = (character) => character.charCodeAt(0).toString(16).padStart(2, "0");
 
-/** Returns a key as text.  Bytes that are invisible or not UTF-8 are written as \xNN. */
+/** Returns a key as text.  Bytes that are invisible or not UTF-8 are written as \xNN, as is a space at either end of a name. */
 export function label(key) {
   return key.replace(/\\(?=x[0-9a-f]{2})/gi, "\\x5c").replace(SEQUENCE, (sequence) => {
     try {

@@ -30,11 +30,13 @@ export function Code({ text, form }) {
   );
 }
 
-const MARKS = { "\r": "CR", "\ufeff": "BOM", "\xa0": "NBSP", "\u200b": "ZWSP" };
+const MARKS = { "\r": "CR", "\ufeff": "BOM", "\xa0": "NBSP", "\u200b": "ZWSP", " ": "SP", "\t": "TAB" };
+const INVISIBLE = /([ \t](?=\r?$)|(?![ \t])[\p{Cc}\p{Cf}\p{Z}])/u;
+const nameOf = (character) => MARKS[character] ?? `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
 
 /** Names the characters that would make two different lines look the same. */
 const marked = (text) =>
-  text.split(/([\r\ufeff\xa0\u200b])/).map((part, index) => (index % 2 ? html`<span class="mark">${MARKS[part]}</span>` : part));
+  text.split(INVISIBLE).map((part, index) => (index % 2 ? html`<span class="mark">${nameOf(part)}</span>` : part));
 
 function Line({ text }) {
   if (text === null) return html`<div class="faint">⋯</div>`;

@@ -31,6 +31,15 @@ function beforeinput({ inputType, data }, view) {
   return true;
 }
 
+/** CodeMirror's own Enter deletes blanks, a CR or a byte order mark after the cursor, and indents with spaces for tabs. */
+function breakLine(view) {
+  const { state } = view;
+  const { from } = state.selection.main;
+  const [indentation] = state.sliceDoc(state.doc.lineAt(from).from, from).match(/^[ \t]*/);
+  view.dispatch(state.replaceSelection(`\n${indentation}`), { userEvent: "input", scrollIntoView: true });
+  return true;
+}
+
 /** `ending` is what `lineEnding` says about the text. */
 export function createEditor(host, { text, ending, onChange, onSubmit }) {
   const language = new cm.Compartment();
@@ -51,7 +60,7 @@ export function createEditor(host, { text, ending, onChange, onSubmit }) {
       language.of([]),
       [THEME, cm.syntaxHighlighting(COLOURS), cm.highlightSpecialChars(), cm.EditorView.lineWrapping],
       [cm.lineNumbers(), cm.history(), cm.drawSelection(), cm.bracketMatching()],
-      cm.keymap.of([{ key: "Mod-Enter", run: submit }, { key: "Mod-s", run: submit }]),
+      cm.keymap.of([{ key: "Mod-Enter", run: submit }, { key: "Mod-s", run: submit }, { key: "Enter", run: breakLine, shift: breakLine }]),
       cm.keymap.of([...cm.searchKeymap, ...cm.defaultKeymap, ...cm.historyKeymap]),
       cm.EditorView.contentAttributes.of({ "aria-label": "New value" }),
       cm.EditorView.domEventHandlers({ beforeinput }),

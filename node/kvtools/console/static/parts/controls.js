@@ -46,6 +46,22 @@ export const Table = ({ columns, children }) => html`
 export const Card = ({ title, tools, children }) => html`
   <section class="card" aria-label=${title}><header><h2>${title}</h2>${tools}</header>${children}</section>`;
 
+/** A write can't be called back, so its dialog stays until it can show the result. */
+const isWriting = (dialog) => !!dialog.querySelector("[aria-busy=true]");
+
+/** The second half of a double click, or a held Enter, would confirm a step that the user hasn't seen. */
+function guardClick(event) {
+  if (event.target.closest("button") && (event.detail > 1 || isWriting(event.currentTarget))) {
+    event.preventDefault();
+    event.stopPropagation();
+  }
+}
+
+function guardKey(event) {
+  const isHeld = event.key === "Enter" && event.repeat && event.target.matches("button, input");
+  if (isHeld || (event.key === "Escape" && isWriting(event.currentTarget))) event.preventDefault();
+}
+
 export function Dialog({ title, isWide, onClose, children }) {
   const dialog = useRef();
   useLayoutEffect(() => {
@@ -53,5 +69,8 @@ export function Dialog({ title, isWide, onClose, children }) {
     dialog.current.showModal();
     return () => setTimeout(() => opener.focus());
   }, []);
-  return html`<dialog ref=${dialog} class=${isWide ? "wide" : ""} aria-label=${title} onClose=${onClose}><h2>${title}</h2>${children}</dialog>`;
+  return html`
+    <dialog ref=${dialog} class=${isWide ? "wide" : ""} aria-label=${title} onClose=${onClose} onClickCapture=${guardClick} onKeyDown=${guardKey}>
+      <h2>${title}</h2>${children}
+    </dialog>`;
 }

@@ -7,9 +7,16 @@ import { html, useState } from "../preact.js";
 
 const MAX_TTL_S = 9_000_000_000;
 
+const Unanswered = () => html`
+  <${Notice} level="warning">
+    <b>An attempt got no answer, and may have been applied.</b> Trying again is safe. If that finds the key changed, the
+    change may be your own.
+  <//>`;
+
 /** Returns a function that makes a call at most once at a time, and the state of that call. */
 export function useWrite(call, onAnswer) {
   const [state, setState] = useState({});
+  const [wasUnanswered, setUnanswered] = useState(false);
   const write = (args) => {
     if (state.isBusy) return;
     setState({ isBusy: true });
@@ -18,10 +25,16 @@ export function useWrite(call, onAnswer) {
         setState({});
         onAnswer(answer);
       },
-      (error) => setState({ failure: html`<${Notice} level="bad">${error.message}<//>` }),
+      (error) => {
+        if (error.isMaybeApplied) setUnanswered(true);
+        setState({ error });
+      },
     );
   };
-  return [write, state];
+  const failure = html`
+    ${state.error && html`<${Notice} level="bad">${state.error.message}<//>`}
+    ${wasUnanswered && html`<${Unanswered} />`}`;
+  return [write, { isBusy: state.isBusy, failure }];
 }
 
 /** A form that makes one call about the key, as it was in `record`. */
@@ -76,20 +89,24 @@ export function TtlDialog(shared) {
 
 export function DeleteDialog({ name, isFolder = false, onClose }) {
   const target = { key: name, is_folder: isFolder };
-  const weight = useCall("weigh", target);
+  // A new connection must not count again: a repeated deletion would take keys that were written since.
+  const [seen, setSeen] = useState(null);
+  const weight = useCall("weigh", seen ? null : target);
+  if (weight.data && !seen) setSeen(weight.data);
   const [wasRefused, setRefused] = useState(false);
   const [remove, { isBusy, failure }] = useWrite("delete", ({ deleted }) => {
     if (deleted !== null) return onClose();
     setRefused(true);
+    setSeen(null);
     weight.again();
   });
-  const { count, revision } = weight.data ?? {};
+  const { count, revision } = seen ?? {};
   const what = isFolder ? "The folder got new keys" : "The key was changed";
   return html`
     <${Dialog} title=${isFolder ? "Delete folder" : "Delete key"} onClose=${onClose}>
       <p class="mono">${label(name)}</p>
-      ${wasRefused && html`<${Notice} level="bad"><b>Nothing was deleted.</b> ${what} in the meantime.<//>`}
-      <${Result} call=${weight}>
+      ${wasRefused && html`<${Notice} level="bad"><b>This attempt deleted nothing.</b> ${what} in the meantime.<//>`}
+      <${Result} call=${{ ...weight, data: seen }}>
         ${() => html`<p>This deletes <b>${counted(count, "key")}</b>${isFolder && " with this prefix"}.</p>`}
       <//>
       ${failure}

@@ -36,7 +36,7 @@ function Conflict({ revision, isNew }) {
   const what = !revision
     ? "This key was deleted in the meantime. Saving creates it again, without a lease."
     : `${isNew ? "This key exists already" : "This key was changed in the meantime"}, at revision ${number(revision)}. Saving replaces that value:`;
-  return html`<${Notice} level="bad"><b>Conflict: nothing was saved.</b> ${what}<//>`;
+  return html`<${Notice} level="bad"><b>Conflict.</b> ${what}<//>`;
 }
 
 /** Saves the draft only over the revision whose difference it shows. */
@@ -52,6 +52,12 @@ function Review({ name, draft, language, reveals, onReveal, verb, onSaved, child
   useLayoutEffect(() => {
     if (canSave && !isRisky) button.current.focus();
   }, [canSave]);
+  // This is what a save looks like whose answer was lost.
+  if (hasConflict && !canSave) {
+    return html`
+      <${Notice} level="good">The key has this value already. It was written at revision ${number(revision)}.<//>
+      <div class="tools">${children}<button class="primary" onClick=${onSaved}>Done</button></div>`;
+  }
   const body = () => html`
     ${hasConflict && html`<${Conflict} revision=${revision} isNew=${!draft.revision} />`}
     <${Problem} problem=${problem} language=${language} />
@@ -100,6 +106,7 @@ function Editor({ name, isNew, first, onClose, ...secret }) {
     onClose();
   };
   const showSaved = () => {
+    if (drafts.has(id) && drafts.get(id) !== draft) return; // The user left during the save, and has typed more.
     discard();
     location.hash = link("key", key);
   };

@@ -31,7 +31,7 @@ function summary({ lines }) {
     ${lines.map(({ level, text }) => level && html`<${Notice} level=${level}>${text}<//>`)}`;
 }
 
-export function Load() {
+export function Load({ session }) {
   const [order, setOrder] = useState("cost");
   const [limit, setLimit] = useState("10");
   const call = useCall("load", { order, limit: Number(limit) });
@@ -41,7 +41,11 @@ export function Load() {
       <${Choice} title="Rows" options=${LIMITS} value=${limit} onChange=${setLimit} />
     </span>`;
   return html`
-    <${Card} title="Who loads my store?" tools=${tools}><${Result} call=${call}>${summary}<//><//>
+    <${Card} title="Who loads my store?" tools=${tools}>
+      ${session.is_confined && call.data?.tables.length > 0 && html`
+        <${Notice}>This names only you and the prefixes that you may read. Others may cause more load, or grow faster.<//>`}
+      <${Result} call=${call}>${summary}<//>
+    <//>
     ${call.data?.tables.map((table) => html`<${Figures} key=${table.title} table=${table} />`)}
     ${call.data?.has_no_quotas && html`
       <${Card} title="Quotas">
