@@ -13,7 +13,7 @@ from kvclient.output.stdout import flush, for_stderr
 
 from kvtools.ctl.session import CommandFailedError, Session, describe, say, warn
 from kvtools.ctl.unused import warn_of_lone_password, warn_of_repeats
-from kvtools.ctl.values import DURATION, HEX_ID, REVISION
+from kvtools.ctl.values import DURATION, HEX_ID, KEEPALIVE, REVISION
 
 __all__ = [
     "KvctlCommand",
@@ -113,16 +113,18 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
             variable="COMMAND_TIMEOUT",
             help="Time limit for a request to the cluster.  [default: 5s]",
         ),
-        duration(
+        option(
             "--keepalive-time",
             "keepalive_s",
             variable="KEEPALIVE_TIME",
+            type=KEEPALIVE,
             help="Time between pings on a connection that is in use.  [default: 10s]",
         ),
-        duration(
+        option(
             "--keepalive-timeout",
             "keepalive_timeout_s",
             variable="KEEPALIVE_TIMEOUT",
+            type=KEEPALIVE,
             help="Close the connection if a ping gets no answer in this time.  [default: 5s]",
         ),
         option(

@@ -50,7 +50,7 @@ class _Size(click.ParamType[int]):
 def set_rule(prefix: str, **options: Any) -> None:
     """Add or change the rule for PREFIX, and show its usage.
 
-    With a PREFIX like '/registry/*/', each child gets the limits, unless it has a rule of its own.  Options
+    With a PREFIX like '/registry/*/', each child gets the limits, unless another rule names it.  Options
     that you leave out stay as they are.  A limit of 0 means none.
     """
     is_json = _is_json()

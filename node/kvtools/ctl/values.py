@@ -8,7 +8,18 @@ from datetime import UTC, datetime, time, timedelta
 import click
 from kvnode.config.values import parse_duration_s
 
-__all__ = ["BLANKS", "DURATION", "HEX_ID", "REVISION", "TIME", "TTL", "parse_time", "split_words", "unquote"]
+__all__ = [
+    "BLANKS",
+    "DURATION",
+    "HEX_ID",
+    "KEEPALIVE",
+    "REVISION",
+    "TIME",
+    "TTL",
+    "parse_time",
+    "split_words",
+    "unquote",
+]
 
 #: What separates words, as in etcdctl.  Python's own idea of a space includes characters that occur in keys.
 BLANKS = " \t\n\f\r"
@@ -30,6 +41,15 @@ class _Duration(click.ParamType[float]):
                 if (seconds := parse(str(value))) >= 0:  # false for nan too
                     return seconds
         raise click.BadParameter(f"{value!r} is not a duration like 5s, 500ms or 1m30s", ctx, param)
+
+
+class _KeepaliveDuration(_Duration):
+    """Also takes a negative number, as released versions do."""
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if re.fullmatch(r"-\d+(\.\d*)?", str(value)):
+            return float(str(value))
+        return super().convert(value, param, ctx)
 
 
 class _Time(click.ParamType[int]):
@@ -84,6 +104,7 @@ class _HexId(click.ParamType[int]):
 
 DURATION = _Duration()
 HEX_ID = _HexId()
+KEEPALIVE = _KeepaliveDuration()
 REVISION = click.IntRange(min=0)
 TIME = _Time()
 TTL = _Ttl()

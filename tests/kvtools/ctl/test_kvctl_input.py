@@ -148,6 +148,10 @@ def test_a_lock_names_what_its_command_does_not_get(
     assert capfd.readouterr().out == f"{passed}\n"
 
 
+def test_a_keepalive_may_be_negative(kvctl: Kvctl) -> None:
+    assert kvctl("version", "--keepalive-time=-1", "--keepalive-timeout=-1").code == 0
+
+
 def test_false_turns_a_flag_off(kvctl: Kvctl, space: str, monkeypatch: pytest.MonkeyPatch) -> None:
     kvctl("put", space + "k", "v")
     assert kvctl("del", space, "--prefix", "--prefix=false").text == "0\n"
