@@ -260,6 +260,8 @@ CASES: dict[str, Sequence[Request]] = {
     "lock": [
         call("lease/grant", TTL=100, ID=51),
         call("lock/lock", name=b64("l"), lease=51),
+        # At version 1, only kvnode would write the key again (docs/differences.md).
+        call("kv/put", key=b64("l/33"), lease=51),
         call("lock/lock", name=b64("l"), lease="51"),
         call("lock/unlock", key=b64("l/33")),
         call("lock/unlock", key=b64("l/33")),
