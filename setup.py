@@ -47,7 +47,8 @@ server/core/consensus server/core/effects server/core/failure server/core/outcom
 server/core/reactions server/core/reads server/core/replica server/core/state server/core/storage_thread
 server/core/long_deletions
 server/peer_side server/upkeep/log_compaction storage/keyspace storage/leveldb storage/leveldb_errors
-storage/leveldb_views storage/log_store storage/seal storage/values storage/wal transport/codec
+storage/leveldb_views storage/log_store storage/references storage/seal storage/value_reader
+storage/values storage/wal transport/codec
 transport/connection transport/frames transport/link transport/listener transport/peers
 """.split()  # noqa: SIM905 - shorter than a list
 

@@ -10,6 +10,7 @@ from kvnode.mvcc.records import encode_record
 from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key, seal_key
 from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.references import joined
 from kvnode.storage.values import LARGE_BYTES, VALUES
 from kvnode.storage.wal import WalEngine
 
@@ -49,7 +50,7 @@ def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: i
             assert view.sizes(keys) == list(map(len, expected))
             while sum(map(len, expected[:-1])) > room_bytes:
                 expected.pop()
-            assert view.get_many(keys, room_bytes, len(keys)) == expected
+            assert list(map(joined, view.get_many(keys, room_bytes, len(keys)))) == expected
 
 
 def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: LevelDbEngine) -> None:
@@ -63,7 +64,7 @@ def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: 
         with closing(engine.snapshot()) as newer:
             for view, expected in (engine, b""), (newer, b""), (older, record):
                 assert view.sizes([key]) == [len(expected)]
-                assert view.get_many([key], NO_LIMIT, 1) == [expected]
+                assert list(map(joined, view.get_many([key], NO_LIMIT, 1))) == [expected]
 
 
 def test_a_closed_view_reads_no_located_record(engine: LevelDbEngine) -> None:

@@ -22,7 +22,7 @@ from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
 from kvnode.read.range_read import RangeRead
-from kvnode.storage import garbage, values
+from kvnode.storage import garbage, mapped_files, values
 from kvnode.storage.engine import ReadView, Snapshot
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
@@ -256,6 +256,14 @@ class Model(RuleBasedStateMachine):
             if prefetch and is_prefetched:
                 prefetch()
         assert b"".join(reading.parts()) == encode_range(self.memory.applier.store, EVERYTHING)
+
+    @rule()
+    def list_from_mapped_files(self) -> None:
+        store = Store(self.member.state)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(mapped_files, "SINGLE_READS", 1)
+            for _ in range(3):  # opens a file, maps it, and uses the mapping
+                assert encode_range(store, EVERYTHING) == encode_range(self.memory.applier.store, EVERYTHING)
 
     @rule()
     def begin_to_read(self) -> None:

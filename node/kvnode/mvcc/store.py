@@ -37,6 +37,7 @@ from kvnode.raft.types import Index, Term
 from kvnode.storage.engine import Engine, WriteBatch
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import is_seal_key, revision_key
+from kvnode.storage.references import Record
 from kvnode.storage.seal import read_seal, seal_record
 from kvnode.storage.values import LARGE_BYTES
 
@@ -172,11 +173,11 @@ class Store:
         self._previous_bytes += len(record)
         return parse_record(record)
 
-    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
+    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Return the first of these records without caching them; see ``RevisionsView.get_many``."""
         young, old = self._young, self._old
         # Compiled, a loop over ``versions`` would make a new integer for each look-up.
-        known = list(map(young.get, versions, map(old.get, versions)))
+        known: list[Record | None] = list(map(young.get, versions, map(old.get, versions)))
         if not any(known):
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
             if all(found):
@@ -184,7 +185,7 @@ class Store:
         missing = [key_of(versions[at]) for at in range(len(versions)) if known[at] is None]
         stored = self.engine.get_many(missing, room_bytes, blocking_reads) if missing else []
         stored.reverse()
-        records: list[bytes] = []
+        records: list[Record] = []
         for record in known:
             if record is None:
                 if not stored:

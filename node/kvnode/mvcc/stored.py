@@ -21,6 +21,7 @@ from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of, keys_of
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import EVENTS, encode_repeated, repeated_size
 from kvnode.storage.engine import Engine
+from kvnode.storage.references import Record
 from kvnode.storage.values import LARGE_BYTES
 
 __all__ = ["LOCATED_RECORDS", "Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate"]
@@ -91,7 +92,7 @@ class Records:
     def sizes(self, versions: Sequence[int]) -> list[int]:
         return self._view.sizes(keys_of(list(versions)))
 
-    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[bytes]:
+    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Like ``Store.records``; raise ``CompactedError`` if one was gone before."""
         records = self._view.get_many(keys_of(versions), room_bytes, blocking_reads)
         if not all(records):
@@ -108,7 +109,9 @@ class Batches:
         #: The mean size of the last records.  Looking up more records than fit would waste time.
         self._record_bytes = LARGE_BYTES
 
-    def read(self, source: Store | Records, versions: Sequence[int], at: int, room_bytes: int) -> list[bytes]:
+    def read(
+        self, source: Store | Records, versions: Sequence[int], at: int, room_bytes: int
+    ) -> list[Record]:
         """Return records from ``at`` on, and stop after the one that takes them above ``room_bytes``."""
         some = list(versions[at : at + room_bytes // self._record_bytes + 1])
         # The kernel may have dropped the prefetched value again, so the first read may wait for it.

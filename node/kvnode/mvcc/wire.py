@@ -4,9 +4,10 @@ A serialized message is its fields one after the other.  Each begins with a tag:
 and messages, ``number << 3`` for numbers.  ``records`` encodes the records and events themselves.
 """
 
-from typing import Final
+from typing import Any, Final
 
 from kvnode.mvcc.records import varint
+from kvnode.storage.references import Record, SplitRecord
 
 __all__ = [
     "EVENTS",
@@ -33,13 +34,19 @@ def encode_header(revision: int, ids: bytes = b"", term: int = 0) -> bytes:
     return b"\x0a%b%b" % (varint(len(header)), header)
 
 
-def encode_repeated(tag: bytes, messages: list[bytes]) -> bytes:
+def encode_repeated(tag: bytes, messages: list[Record]) -> bytes:
     """Return a repeated field of serialized messages."""
-    parts: list[bytes] = []
+    parts: list[Any] = []
     for message in messages:
         parts.append(tag)
-        parts.append(varint(len(message)))
-        parts.append(message)
+        if isinstance(message, SplitRecord):
+            parts.append(varint(len(message)))
+            parts.append(message.head)
+            parts.append(message.value)
+            parts.append(message.tail)
+        else:
+            parts.append(varint(len(message)))
+            parts.append(message)
     return b"".join(parts)
 
 

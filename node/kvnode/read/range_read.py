@@ -25,6 +25,7 @@ from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
 from kvnode.status import KvError
+from kvnode.storage.references import Record, joined
 
 __all__ = [
     "SHORT_BYTES",
@@ -123,6 +124,8 @@ class RangeRead:
         self.stored = StoredPairs(KVS)
         self.last_key = b""
         self.is_on_disk = False
+        #: The size of the pairs that are read and encoded together.
+        self.batch_bytes = STEP_BYTES
         #: Whether the first step has found all keys that are needed.
         self.is_short = True
         #: How many pairs the response will have; too few while that is unknown.
@@ -245,9 +248,9 @@ class RangeRead:
             store, end = self.view.check(), len(numbers)
             if not self.is_on_disk:
                 if self.request.keys_only:
-                    records = [_without_value(store, key, packed) for key, packed in versions]
+                    records: list[Record] = [_without_value(store, key, packed) for key, packed in versions]
                 else:
-                    room_bytes = min(STEP_BYTES, self._room_bytes - self.size_bytes)
+                    room_bytes = min(self.batch_bytes, self._room_bytes - self.size_bytes)
                     records = self._batches.read(store, numbers, at, room_bytes)
                 end = at + len(records)
                 self.fields.append(encode_repeated(KVS, records))
@@ -270,7 +273,7 @@ class RangeRead:
                 if self._must_pause(self._rows_bytes):
                     yield self._batches.prefetch
                 for record in self._batches.read(self.view.check(), numbers, at, STEP_BYTES):
-                    rows[at] = (parse_record(record).value, rows[at][1])
+                    rows[at] = (parse_record(joined(record)).value, rows[at][1])
                     self._rows_bytes += len(record)
                     self._step_bytes += len(record)
                     at += 1

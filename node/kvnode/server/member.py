@@ -49,6 +49,7 @@ from kvnode.server.upkeep.compaction import Compaction
 from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
+from kvnode.server.upkeep.mappings import unmap_idle_files
 from kvnode.server.upkeep.quota_compaction import QuotaCompaction
 from kvnode.server.upkeep.quota_file import follow_quota_file
 from kvnode.server.upkeep.quotas import Quotas
@@ -236,6 +237,7 @@ class Member:
         start("watching the usage of quotas", self.quotas.watch_usage)
         start("keeping the cluster version", partial(keep_cluster_version, self.consensus, state))
         start("saving the index", self._saved_index.keep_recent)
+        start("unmapping idle files", partial(unmap_idle_files, state))
         start("keeping room on the disk", self.disk.keep_room)
         start("comparing clusters with the other members", self._compare_clusters)
         for name, check in self._corruption.jobs():

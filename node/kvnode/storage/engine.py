@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from kvnode.base.steps import Step, Steps
+from kvnode.storage.references import Record
 
 __all__ = ["Engine", "LogBatch", "LogEngine", "ReadView", "Reading", "Snapshot", "WriteBatch"]
 
@@ -99,7 +100,7 @@ class ReadView(Protocol):
 class RevisionsView(ReadView, Protocol):
     """Reads the records of many revisions faster than ``get`` does."""
 
-    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
+    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Return the records of the first of these revision keys; ``b""`` for one that is missing.
 
         Stops after the record that takes the total above ``room_bytes``.  Only the first ``blocking_reads``
@@ -173,6 +174,9 @@ class Engine(RevisionsView, Protocol):
 
         Any thread may make the call at any time.  It never fails.
         """
+
+    def unmap_idle(self) -> Steps[None]:
+        """Unmap the files that lists have mapped and no longer need.  Call this every few seconds."""
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         """Give the space of some deleted records back, in steps.  Return whether there were any.

@@ -49,15 +49,9 @@ from kvnode.storage.index_file import is_index_file
 from kvnode.storage.leveldb_errors import raise_for_read, storage_error, text_of
 from kvnode.storage.leveldb_files import check_files
 from kvnode.storage.leveldb_views import InUse, LevelDbSnapshot, LevelDbView
+from kvnode.storage.references import is_reference, without_value
 from kvnode.storage.seal import read_seal
-from kvnode.storage.values import (
-    VALUES,
-    SegmentedLog,
-    ValueFile,
-    ValueFiles,
-    is_reference,
-    without_value,
-)
+from kvnode.storage.values import VALUES, SegmentedLog, ValueFile, ValueFiles
 
 __all__ = ["STATE_OPTIONS", "LevelDbBatch", "LevelDbEngine", "LevelDbOptions"]
 
@@ -352,6 +346,9 @@ class LevelDbEngine(LevelDbView):
             stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
         return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
+    def unmap_idle(self) -> Steps[None]:
+        return self._values.mapped.unmap_idle()
+
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         # The values come first: no batch may be open when that work begins.
         had_values = yield from self._free_values()
@@ -477,6 +474,7 @@ class LevelDbEngine(LevelDbView):
         self._in_use.end()
         self._db.close()
         self._reader.close()
+        self._values.mapped.close()
 
     def _compact(self, start: bytes, stop: bytes) -> None:
         with self._in_use:

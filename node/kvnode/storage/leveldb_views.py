@@ -25,13 +25,9 @@ from kvnode.storage.errors import (
 )
 from kvnode.storage.keyspace import split_revision_key
 from kvnode.storage.leveldb_errors import raise_for_read
-from kvnode.storage.values import (
-    ValueFiles,
-    ValueReader,
-    is_reference,
-    whole_size,
-    without_value,
-)
+from kvnode.storage.references import Record, SplitRecord, is_reference, joined, whole_size, without_value
+from kvnode.storage.value_reader import ValueReader
+from kvnode.storage.values import ValueFiles
 
 __all__ = ["InUse", "LevelDbSnapshot", "LevelDbView"]
 
@@ -119,33 +115,39 @@ class LevelDbView:
             return self._with_value(self._reader, record)
         return record
 
-    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
+    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[Record]:
         """See ``RevisionsView``."""
         with self._in_use:
             return self._get_many(keys, room_bytes, blocking_reads)
 
-    def _get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
-        records = self._located(keys)
-        self._add_neighbours(keys, records, room_bytes)
-        references: list[int] = []
+    def _get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[Record]:
+        known = self._located(keys)
+        self._add_neighbours(keys, known, room_bytes)
+        records: list[Record] = []
+        large: list[SplitRecord] = []
         for at in range(len(keys)):
-            key, record = keys[at], records[at]
-            if not record:
-                record = records[at] = self._stored(key) or b""
+            key, stored = keys[at], known[at]
+            if not stored:
+                stored = self._stored(key) or b""
                 if self._reading is None:  # a snapshot also has deleted records
-                    self._values.keep_located(key, record)
-            if is_reference(key, record):
-                references.append(at)
-                room_bytes -= whole_size(record)
+                    self._values.keep_located(key, stored)
+            if is_reference(key, stored):
+                split = SplitRecord(stored)
+                large.append(split)
+                records.append(split)
+                room_bytes -= len(split)
             else:
-                room_bytes -= len(record)
+                records.append(stored)
+                room_bytes -= len(stored)
             if room_bytes < 0:
-                del records[at + 1 :]
                 break
-        references.sort(key=keys.__getitem__)  # the order of the values in their files
-        for at in sorted(self._reader.add_cached_values(records, references)):
-            records[at] = self._with_value(self._reader, records[at], at < blocking_reads)
-            if not records[at]:
+        self._reader.add_cached_values(large)
+        for at, record in enumerate(records):
+            if (
+                isinstance(record, SplitRecord)
+                and record.value is None
+                and not self._add_value(self._reader, record, at < blocking_reads)
+            ):
                 return records[:at]
         return records
 
@@ -216,9 +218,14 @@ class LevelDbView:
             raise_for_read(self.path, error, self._in_use.on_damage)
         return record
 
-    def _with_value(self, reader: ValueReader, record: bytes, may_wait: bool = True) -> bytes:
+    def _with_value(self, reader: ValueReader, reference: bytes) -> bytes:
+        record = SplitRecord(reference)
+        self._add_value(reader, record, True)
+        return joined(record)
+
+    def _add_value(self, reader: ValueReader, record: SplitRecord, may_wait: bool) -> bool:
         try:
-            return reader.with_value(record, may_wait)
+            return reader.add_value(record, may_wait)
         except StorageCorruptError as damage:
             if self._in_use.is_closed:  # then its files may be deleted
                 raise StorageClosedError(self.path, "closed") from damage

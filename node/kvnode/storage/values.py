@@ -27,7 +27,6 @@ import errno
 import itertools
 import os
 import re
-import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -35,30 +34,21 @@ from functools import partial
 from io import FileIO
 from pathlib import Path
 from time import perf_counter
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-import google_crc32c
 from google.protobuf.message import DecodeError
 
 from kvnode.base.steps import Step, Steps
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.directories import is_directory, sync_directory
 from kvnode.storage.engine import Reading
-from kvnode.storage.errors import DAMAGE_ERRORS, StorageCorruptError, StorageError, error_for
+from kvnode.storage.errors import DAMAGE_ERRORS, StorageCorruptError, StorageError
 from kvnode.storage.file_systems import keeps_punched_space
 from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_key
+from kvnode.storage.mapped_files import MappedFiles
+from kvnode.storage.references import REFERENCE, is_put_key, is_reference, with_reference
 
-__all__ = [
-    "LARGE_BYTES",
-    "VALUES",
-    "Location",
-    "ValueFile",
-    "ValueFiles",
-    "ValueReader",
-    "is_reference",
-    "whole_size",
-    "without_value",
-]
+__all__ = ["BLOCK_BYTES", "LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "drop_from_cache"]
 
 #: Values of this size or more stay in the log.  Holes consist of whole blocks, usually of 4 KiB, so the space
 #: of much smaller values could not be freed.
@@ -67,20 +57,6 @@ LARGE_BYTES: Final = 4096
 VALUES: Final = "values"
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})")
-#: A zero, with which no other record of a revision begins; the segment's number; the value's offset in the
-#: segment, its size and its CRC-32C; the value's offset in the record.  Then comes the record without the
-#: value.
-_REFERENCE: Final = struct.Struct(">BQQIII")
-_REFERENCE_BYTES: Final = _REFERENCE.size
-#: Where its fields begin.  Compiled, ``_uint32`` reads them in a fraction of the time of ``struct``.
-_NUMBER_AT: Final = 1
-_OFFSET_AT: Final = 9
-_SIZE_AT: Final = 17
-_CRC_AT: Final = 21
-_PLACE_AT: Final = 25
-_REVISION_KEY_BYTES: Final = 17
-#: One system call reads neighbouring values up to about this size, which fits into the processor's cache.
-_RUN_BYTES: Final = 64 << 10
 #: At most this many references stay located, of at most this size.  With usual keys, they take 10 MiB.
 _LOCATED_RECORDS: Final = 40_000
 _LOCATED_RECORD_BYTES: Final = 300
@@ -93,7 +69,7 @@ _MAX_TRIES: Final = 8
 _SPARSE_PART: Final = 16
 #: The same where holes free nothing.  More moves for each file, so fewer files are checked at once.
 _SPARSE_PART_WITHOUT_HOLES: Final = 2
-_BLOCK_BYTES: Final = 4096
+BLOCK_BYTES: Final = 4096
 #: The files with a snapshot's values are numbered from here on.  No segment gets such a number.
 _FIRST_LOADED: Final = 1 << 60
 #: The approximate size of these files.  Not ``Final``, so that tests can have small ones.
@@ -110,12 +86,8 @@ _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENOENT)
 _PREFETCH_BYTES: Final = 2 << 20
 #: A batch of reads should take about this long, because a sync of the log may have to wait for it.
 _PREFETCH_S: Final = 0.01
-#: Read only from the kernel's cache, where the system can.
-_NO_WAIT: Final = int(getattr(os, "RWF_NOWAIT", 0))
 #: FALLOC_FL_KEEP_SIZE and FALLOC_FL_PUNCH_HOLE.
 _PUNCH_HOLE: Final = 1 | 2
-
-_crc32c: Final = google_crc32c.value
 
 
 class Location(NamedTuple):
@@ -177,6 +149,7 @@ class ValueFiles:
         self._first_keys: list[bytes] = []
         #: References by key that lists have looked up, oldest first.  None of them is deleted.
         self.located: dict[bytes, bytes] = {}
+        self.mapped = MappedFiles()
         self._has_unsynced = False
         #: Numbers the readings and deletions, to tell which came first.
         self._numbers = itertools.count(1)
@@ -219,7 +192,7 @@ class ValueFiles:
         if not os.path.exists(segment) or os.path.samefile(segment, path):
             return
         # The first block was complete before the link was made.  It may have become a hole since.
-        if _first_block(path) not in (_first_block(segment), bytes(_BLOCK_BYTES)):
+        if _first_block(path) not in (_first_block(segment), bytes(BLOCK_BYTES)):
             raise StorageCorruptError(segment, f"differs from {path}; the log may be another member's")
         try:
             if os.path.exists(temporary):
@@ -262,7 +235,7 @@ class ValueFiles:
         extents: list[tuple[str, int, int]] = []
         room_bytes = _PREFETCH_BYTES
         for record in references:
-            _, number, start, size, _, _ = _REFERENCE.unpack_from(record)
+            _, number, start, size, _, _ = REFERENCE.unpack_from(record)
             if room_bytes > 0 and number in self._files:
                 room_bytes -= size
                 extents.append((self._files[number].path, start, start + size))
@@ -308,7 +281,7 @@ class ValueFiles:
         size = len(value)
         self._searched = found + size
         self._order[-1].used_bytes += size
-        return _with_reference(record, value, at, number, end - len(self._data) + found)
+        return with_reference(record, value, at, number, end - len(self._data) + found)
 
     def load(self, records: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Write and sync the large values of a snapshot's next records.  Return the records to store."""
@@ -322,7 +295,7 @@ class ValueFiles:
                 stored.append((key, record))
                 continue
             file = self._file_to_load(split_revision_key(key)[0])
-            stored.append((key, _with_reference(record, value, at, file.number, file.used_bytes)))
+            stored.append((key, with_reference(record, value, at, file.number, file.used_bytes)))
             file.used_bytes += len(value)
             added.setdefault(file.path, []).append(value)
         for path, values in added.items():
@@ -331,7 +304,7 @@ class ValueFiles:
                 opened.flush()
                 os.fdatasync(opened.fileno())
                 if len(self._order) > _CACHED_LOADED_FILES:
-                    _drop_from_cache(opened.fileno())
+                    drop_from_cache(opened.fileno())
         return stored
 
     def _file_to_load(self, revision: int) -> ValueFile:
@@ -394,7 +367,7 @@ class ValueFiles:
 
     def restore_link(self, key: bytes, record: bytes) -> None:
         """Link the segment that a record refers to again, if a power failure has lost the link."""
-        number = _REFERENCE.unpack_from(record)[1]
+        number = REFERENCE.unpack_from(record)[1]
         if number in self._files or self._log is None:
             return
         path = self._log.segment_path(number)
@@ -469,175 +442,15 @@ class ValueFiles:
         return leftover
 
     def _remove(self, file: ValueFile) -> None:
+        self.mapped.unmap(file.number)
         os.unlink(file.path)
         at = self._order.index(file)
         del self._order[at], self._first_keys[at], self._files[file.number]
 
 
-class ValueReader:
-    """Reads values in one thread, and keeps some files open.
-
-    Args:
-        files: The values.
-        open_files: How many files to keep open.
-        spares_cache: Drop a file from the kernel's cache after reading it, unless its first value was cached.
-            Otherwise a copy of a large store would push out what clients need.
-    """
-
-    __slots__ = ("_can_avoid_waiting", "_files", "_open", "_open_files", "_spares_cache", "_uncached")
-
-    def __init__(self, files: ValueFiles, open_files: int, spares_cache: bool = False) -> None:
-        self._files = files
-        self._open_files = open_files
-        self._can_avoid_waiting = _NO_WAIT != 0
-        self._spares_cache = spares_cache
-        #: The open files that are to be dropped from the cache.
-        self._uncached: set[int] = set()
-        #: File objects and not descriptors, because Python closes them even if nobody calls ``close``.
-        self._open: dict[int, FileIO] = {}
-
-    def with_value(self, record: bytes, may_wait: bool) -> bytes:
-        """Return a record with its value in place of the reference.
-
-        Return ``b""`` if ``may_wait`` is false and the kernel has not cached the value.
-
-        Raises:
-            StorageCorruptError: The value is missing or damaged.
-        """
-        _, number, offset, size, crc, at = _REFERENCE.unpack_from(record)
-        file = self._open.get(number)
-        path = self._files.path_of(number)
-        try:
-            if file is None:
-                if len(self._open) >= self._open_files:
-                    self._close_file(next(iter(self._open)))
-                file = self._open[number] = FileIO(path)
-                if self._spares_cache and not self._read_cached(file.fileno(), size, offset):
-                    self._uncached.add(number)
-            if may_wait or not self._can_avoid_waiting:
-                value = os.pread(file.fileno(), size, offset)
-            elif not (value := self._read_cached(file.fileno(), size, offset)):
-                return b""
-        except OSError as error:
-            if error.errno == errno.ENOENT:
-                raise StorageCorruptError(path, f"can't be read: {error.strerror}") from error
-            raise error_for(path, error, "can't be read: ") from error
-        if len(value) != size or google_crc32c.value(value) != crc:
-            raise StorageCorruptError(path, f"at byte {offset}: the value fails its checksum")
-        at += _REFERENCE_BYTES
-        return b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
-
-    def add_cached_values(self, records: list[bytes], references: list[int]) -> list[int]:
-        """Do ``with_value`` in place at these positions.  Neighbours in a file share a system call.
-
-        Return the positions of the values that are damaged, not cached, or in a file that is not open yet.
-        """
-        left: list[int] = []
-        buffer = data = memoryview(b"")
-        end, open_number, descriptor = 0, -1, -1
-        while end < len(references):
-            first, record = end, records[references[end]]
-            number, start = _number_in(record), _offset_in(record)
-            stop = start + _size_in(record)
-            end += 1
-            while end < len(references) and stop - start < _RUN_BYTES:
-                record = records[references[end]]
-                offset = _offset_in(record)
-                if not stop <= offset <= stop + _BLOCK_BYTES or _number_in(record) != number:
-                    break
-                stop = offset + _size_in(record)
-                end += 1
-            if stop - start > len(buffer):
-                buffer = memoryview(bytearray(stop - start))
-            if stop - start != len(data):
-                data = buffer[: stop - start]
-            if number != open_number:
-                open_number, descriptor = number, self._open[number].fileno() if number in self._open else -1
-            if descriptor < 0 or not self._can_avoid_waiting or not self._fill(descriptor, data, start):
-                left += references[first:end]
-                continue
-            for each in range(first, end):
-                position = references[each]
-                record = records[position]
-                offset = _offset_in(record) - start
-                value = data if end - first == 1 else data[offset : offset + _size_in(record)]
-                if _crc32c(value) == _uint32(record, _CRC_AT):
-                    at = _REFERENCE_BYTES + _uint32(record, _PLACE_AT)
-                    records[position] = b"".join((record[_REFERENCE_BYTES:at], value, record[at:]))
-                else:
-                    left.append(position)
-        return left
-
-    def _read_cached(self, descriptor: int, size: int, offset: int) -> bytes:
-        buffer = bytearray(size)
-        return bytes(buffer) if self._fill(descriptor, buffer, offset) else b""
-
-    def _fill(self, descriptor: int, buffer: Any, offset: int) -> bool:
-        """Read from the kernel's cache.  Return whether that had enough for the whole buffer."""
-        try:
-            return os.preadv(descriptor, [buffer], offset, _NO_WAIT) == len(buffer)
-        except OSError as error:
-            # Some file systems don't know the flag.  The read that waits will report any other error.
-            self._can_avoid_waiting = error.errno == errno.EAGAIN
-            return False
-
-    def close(self) -> None:
-        """Close the files.  They are opened again when needed."""
-        for number in list(self._open):
-            self._close_file(number)
-
-    def _close_file(self, number: int) -> None:
-        with self._open.pop(number) as file:
-            # Without RWF_NOWAIT, the reader can't tell whether the file was cached.
-            if number in self._uncached and self._can_avoid_waiting:
-                _drop_from_cache(file.fileno())
-        self._uncached.discard(number)
-
-
-def is_reference(key: bytes, record: bytes) -> bool:
-    """Return whether a record of the state has a reference in place of its value."""
-    return record.startswith(b"\0") and len(key) == _REVISION_KEY_BYTES and key.startswith(b"r")
-
-
-def whole_size(record: bytes) -> int:
-    """Return the size that a record has with its value in place of the reference."""
-    return len(record) - _REFERENCE_BYTES + _size_in(record)
-
-
-def without_value(record: bytes) -> tuple[bytes, int]:
-    """Return a record as if its value were empty, and the size that the record has with its value."""
-    _, _, _, size, _, at = _REFERENCE.unpack_from(record)
-    at += _REFERENCE_BYTES
-    # Protobuf leaves out an empty field altogether.  So remove its tag, and its size, which has 7 bits in
-    # each byte.
-    field = at - 1 - (size.bit_length() + 6) // 7
-    return record[_REFERENCE_BYTES:field] + record[at:], len(record) - _REFERENCE_BYTES + size
-
-
-def _number_in(reference: bytes) -> int:
-    return _uint32(reference, _NUMBER_AT) * 2**32 + _uint32(reference, _NUMBER_AT + 4)
-
-
-def _offset_in(reference: bytes) -> int:
-    return _uint32(reference, _OFFSET_AT) * 2**32 + _uint32(reference, _OFFSET_AT + 4)
-
-
-def _size_in(reference: bytes) -> int:
-    return _uint32(reference, _SIZE_AT)
-
-
-def _uint32(data: bytes, at: int) -> int:
-    return ((data[at] * 256 + data[at + 1]) * 256 + data[at + 2]) * 256 + data[at + 3]
-
-
-def _with_reference(record: bytes, value: bytes, at: int, number: int, offset: int) -> bytes:
-    reference = _REFERENCE.pack(0, number, offset, len(value), google_crc32c.value(value), at)
-    return b"".join((reference, record[:at], record[at + len(value) :]))
-
-
 def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
     """Return a record's value and where it begins.  The value is empty unless it is large."""
-    if len(record) < LARGE_BYTES or len(key) != _REVISION_KEY_BYTES or not key.startswith(b"r"):
+    if len(record) < LARGE_BYTES or not is_put_key(key):
         return b"", 0
     try:
         pair = KeyValue.FromString(record)
@@ -655,7 +468,7 @@ def _prefetch(extents: list[tuple[str, int, int]]) -> None:
     """
     merged: list[tuple[str, int, int]] = []
     for path, start, stop in sorted(extents):
-        is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < _BLOCK_BYTES
+        is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < BLOCK_BYTES
         merged.append((path, merged.pop()[1] if is_adjacent else start, stop))
     count, target_s = 1, _PREFETCH_S
     while merged:
@@ -681,14 +494,14 @@ def _read_together(extents: list[tuple[str, int, int]]) -> None:
                 os.pread(file.fileno(), stop - start, start)
 
 
-def _drop_from_cache(descriptor: int) -> None:
+def drop_from_cache(descriptor: int) -> None:
     with suppress(OSError):  # it is only advice
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _first_block(path: str) -> bytes:
     with FileIO(path) as file:
-        return os.pread(file.fileno(), _BLOCK_BYTES, 0)
+        return os.pread(file.fileno(), BLOCK_BYTES, 0)
 
 
 def _measure(file: ValueFile) -> None:
@@ -706,7 +519,7 @@ def _free_unused(
 ) -> None:
     """Free the blocks that hold no live value.  Add the key, offset and size of each value to ``found``."""
     for key, record in references():
-        _, number, offset, size, _, _ = _REFERENCE.unpack_from(record)
+        _, number, offset, size, _, _ = REFERENCE.unpack_from(record)
         if number == file.number:
             found.append((key, offset, size))
     if not has_holes:
@@ -717,8 +530,8 @@ def _free_unused(
         start = 0
         file.size_bytes = os.fstat(descriptor).st_size
         for kept, size in [*sorted((offset, size) for _, offset, size in found), (file.size_bytes, 0)]:
-            start += -start % _BLOCK_BYTES
-            stop = kept - kept % _BLOCK_BYTES
+            start += -start % BLOCK_BYTES
+            stop = kept - kept % BLOCK_BYTES
             if stop > start:
                 _free_range(descriptor, start, stop - start)
             start = max(start, kept + size)
@@ -743,8 +556,8 @@ def _can_punch_holes(directory: Path) -> bool:
     path = directory / "hole.tmp"
     try:
         with path.open("wb") as file:
-            file.truncate(_BLOCK_BYTES)
-            _free_range(file.fileno(), 0, _BLOCK_BYTES)
+            file.truncate(BLOCK_BYTES)
+            _free_range(file.fileno(), 0, BLOCK_BYTES)
     except OSError:
         return False
     finally:

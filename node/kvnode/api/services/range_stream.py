@@ -96,7 +96,7 @@ class RangeStreams:
             if caller is not None and caller.auth_revision != self._member.applier.auth.revision:
                 # The caller may have lost the permission to see what was just read.
                 raise AuthRevisionOldError
-            response = b"".join((before, *fields, after))
+            response = b"".join(filter(None, (before, *fields, after)))
             # A client may not read for long, and the transport counts only what it was given.
             fields.clear()
             meter(len(response) // READ_BYTES_PER_US, 0, len(response))
@@ -154,8 +154,8 @@ class _Cursor:
         #: How many pairs are still to be read, and the versions of those that come before ``_rest``.
         self.left = 0
         self._ahead = array("q")
-        #: Whether the last piece had large values from all over the database.
-        self._is_scattered = False
+        #: Whether the last piece had large values, and whether these came from all over the database.
+        self._is_large = self._is_scattered = False
 
     def count(self) -> Steps[int]:
         """Return how many keys the range has."""
@@ -171,14 +171,16 @@ class _Cursor:
             self._ahead = yield from self._advance(read)
             yield from stored.locate(read.view.check().engine, self._ahead)
         read = self._begin(min(pairs, self.left), room_bytes)
+        if self._is_large:
+            read.batch_bytes *= 2  # still a millisecond, and a piece of one batch needs no second copy
         if self._ahead:
             yield from read.add_found(self._ahead[:pairs].tolist())
             del self._ahead[: len(read.stored.versions)]
         else:
             yield from self._advance(read)
         self.left -= len(read.stored.versions)
-        is_large = read.pair_bytes >= LARGE_BYTES and not self._rest.keys_only
-        self._is_scattered = is_large and stored.is_scattered(read.stored.versions)
+        self._is_large = read.pair_bytes >= LARGE_BYTES and not self._rest.keys_only
+        self._is_scattered = self._is_large and stored.is_scattered(read.stored.versions)
         return read.fields
 
     def _advance(self, read: RangeRead) -> Steps[array[int]]:

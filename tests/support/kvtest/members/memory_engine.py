@@ -11,6 +11,7 @@ from typing import Final
 
 from kvnode.base.steps import Step, Steps
 from kvnode.storage.errors import StorageClosedError, StorageError, StorageFullError
+from kvnode.storage.references import Record
 from sortedcontainers import SortedDict
 
 __all__ = ["Faults", "MemoryBatch", "MemoryEngine", "MemorySnapshot"]
@@ -103,9 +104,9 @@ class _View:
         self._check_open()
         return self._version.data.get(key)
 
-    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[bytes]:
+    def get_many(self, keys: list[bytes], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Treat some records as if the kernel never kept them, so that all tests of lists meet that case."""
-        records: list[bytes] = []
+        records: list[Record] = []
         for key in keys:
             if room_bytes < 0 or (len(records) >= blocking_reads and zlib.crc32(key) % 16 == 0):
                 break
@@ -245,6 +246,9 @@ class MemoryEngine(_View):
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
+
+    def unmap_idle(self) -> Steps[None]:
+        yield from ()
 
     def free_space(self, *, values_only: bool = False) -> Steps[bool]:
         yield from ()

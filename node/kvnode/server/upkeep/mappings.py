@@ -1,0 +1,18 @@
+"""Unmaps the files that lists have mapped, so that a member's resident memory falls again."""
+
+import asyncio
+from typing import Final
+
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.server.core.state import State
+
+__all__ = ["unmap_idle_files"]
+
+PERIOD_S: Final = 2.0
+
+
+async def unmap_idle_files(state: State) -> None:
+    """Run for as long as the member does."""
+    while True:
+        await asyncio.sleep(PERIOD_S)
+        await this_scheduler().run(state.applier.engine.unmap_idle(), Priority.UPKEEP)
