@@ -10,6 +10,7 @@ import contextlib
 import logging
 from dataclasses import dataclass
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from kvnode.pb import kv_pb2, rpc_pb2
 
@@ -33,6 +34,8 @@ logger = logging.getLogger(__name__)
 
 # Event loops don't keep their tasks alive.
 _deleting: Final[set[asyncio.Task[bool]]] = set()
+# The keys whose deletion got no answer yet, with the revisions of their creation.
+_unanswered: Final[WeakKeyDictionary[Client, dict[bytes, int]]] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,9 @@ async def join(client: Client, name: str | bytes, lease_id: int, value: bytes) -
     """Add the lease to the queue, or return the place that it already has."""
     queue = _queue(name)
     key = queue.key + f"{lease_id:x}".encode()
+    if left_revision := _unanswered.get(client, {}).get(key):
+        # Otherwise this call could take the old place, and the deletion could arrive afterwards.
+        await _delete(client, key, left_revision)
     oldest = rpc_pb2.RequestOp(
         request_range=rpc_pb2.RangeRequest(
             key=queue.key,
@@ -156,7 +162,11 @@ def _forget(deleting: asyncio.Task[bool]) -> None:
 
 
 async def _delete(client: Client, key: bytes, create_revision: int) -> bool:
+    unanswered = _unanswered.setdefault(client, {})
+    unanswered[key] = max(create_revision, unanswered.get(key, 0))
     response = await client.txn([compare_create(key, "=", create_revision)], [op_delete(key)])
+    if unanswered.get(key) == create_revision:
+        del unanswered[key]
     return response.succeeded
 
 

@@ -175,6 +175,25 @@ async def test_a_cancelled_release_still_releases_the_lock(
     await until_queue_is(client, space, 0)
 
 
+async def test_a_release_that_arrives_late_spares_the_next_holding(
+    client: Client, session: Session, space: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mutex, delayed = Mutex(session, space), []
+
+    async def time_out(*request):
+        delayed.append(request)
+        raise TimeoutError
+
+    await mutex.lock()
+    with monkeypatch.context() as patch:
+        patch.setattr(client, "txn", time_out)
+        with pytest.raises(TimeoutError):
+            await mutex.unlock()
+    await mutex.lock()
+    await client.txn(*delayed[0])
+    assert (await client.txn([mutex.held_condition])).succeeded
+
+
 async def test_a_cancelled_release_that_fails_logs_nothing(
     single: ClusterProcesses, space: str, caplog: pytest.LogCaptureFixture
 ) -> None:
