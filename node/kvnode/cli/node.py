@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 import socket
+import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -45,6 +46,10 @@ if TYPE_CHECKING:
 __all__ = ["run_node"]
 
 logger = logging.getLogger("kvnode")
+
+#: A thread asks for the GIL after waiting this long, and the wait begins anew whenever the main thread drops
+#: the GIL for a moment.  With Python's 5 ms, a flood of reads kept the log's thread waiting for 100 ms.
+SWITCH_INTERVAL_S = 0.0005
 
 #: How long accepted calls may take to finish once the member is told to stop.  During this time, leadership
 #: is transferred.
@@ -85,6 +90,7 @@ async def run_node(
         if member is None:
             return
         keep_freed_memory()
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
         collector = Collector()
         collector.start()
         try:
