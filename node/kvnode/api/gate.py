@@ -73,6 +73,8 @@ class Gate:
     def __init__(self, member: MemberPort) -> None:
         self.member = member
         self.hub = member.hub
+        self.consensus = member.consensus
+        self._state = member.state
         self._replica: Replica | None = getattr(member.consensus, "replica", None)
         self.now_s = asyncio.get_running_loop().time
         self.meter = Meter(self.now_s())
@@ -101,11 +103,12 @@ class Gate:
 
     def check_service(self, call: Call, *, allowed_on_learner: bool = False) -> None:
         """Raise ``KvError`` if this member can't answer the call."""
-        member = self.member
-        if member.state.is_learner and not allowed_on_learner:
+        if self._state.is_learner and not allowed_on_learner:
             raise LearnerNotSupportedError
         # Check the leader first: there almost always is one, and reading metadata costs more.
-        if member.consensus.node.leader_id == 0 and call.metadata.get("hasleader") == "true":
+        replica = self._replica
+        leader_id = self.consensus.node.leader_id if replica is None else replica.node.leader_id
+        if leader_id == 0 and call.metadata.get("hasleader") == "true":
             raise NoLeaderError
 
     def check_filled(self) -> None:
@@ -121,9 +124,9 @@ class Gate:
         if applier.following.is_on:
             member.passing.linearizable(done)
         elif applier.store.current_revision == FIRST_REVISION:
-            member.consensus.linearizable(partial(self._ask_new_source, done))
+            self.consensus.linearizable(partial(self._ask_new_source, done))
         else:
-            member.consensus.linearizable(done)
+            self.consensus.linearizable(done)
 
     def _ask_new_source(self, done: Callable[[KvError | None], None], error: KvError | None) -> None:
         """An empty member that lags may learn only during a read that its cluster follows a source."""

@@ -90,18 +90,15 @@ class Leases:
                 in time.
         """
         if not self._renewals:
-            self._loop.call_soon(self._send_renewals)
-        self._renewals.append((lease_id, done))
-
-    def _send_renewals(self) -> None:
-        renewals, self._renewals = self._renewals, []
-        for start in range(0, len(renewals), RENEW_BATCH):
-            batch = renewals[start : start + RENEW_BATCH]
-            task = self._loop.create_task(self._renew(batch))
+            task = self._loop.create_task(self._renew(self._renewals))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+        self._renewals.append((lease_id, done))
+        if len(self._renewals) >= RENEW_BATCH:
+            self._renewals = []
 
     async def _renew(self, batch: Sequence[tuple[int, Renewed]]) -> None:
+        self._renewals = []  # later renewals must not join a batch that is under way
         try:
             body = await self._calls.ask_leader(
                 "lease_renew",

@@ -82,6 +82,9 @@ class Table:
         self._has_folders = has_folders
         self._rows: dict[bytes, Usage] = {}
         self._last_rows: dict[bytes, Usage] = {}
+        #: The row that was found last.  Requests come in runs, and comparing is faster than hashing.
+        self._recent_name = b""
+        self._recent: Usage | None = None
         #: When the last period began, and this one.
         self.since_s = now_s
         self._begun_s = now_s
@@ -89,9 +92,13 @@ class Table:
         self.watches: Counter[bytes] = Counter()
 
     def row(self, name: bytes, cost_us: int = 0) -> Usage:
+        usage = self._recent
+        if usage is not None and name == self._recent_name:
+            return usage
         rows = self._rows
         usage = rows.get(name)
         if usage is not None:
+            self._recent_name, self._recent = name, usage
             return usage
         if len(rows) >= (ROWS * 3 // 2 if cost_us >= COSTLY_US else ROWS):
             top = name[: name.find(b"/", 1) + 1] if self._has_folders else b""
@@ -107,6 +114,7 @@ class Table:
 
     def begin_period(self, now_s: float) -> None:
         self._last_rows, self._rows = self._rows, {}
+        self._recent = None
         self.since_s, self._begun_s = self._begun_s, now_s
 
     def rows(self) -> list[tuple[bytes, Usage]]:

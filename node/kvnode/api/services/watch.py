@@ -216,22 +216,23 @@ class _WatchStream:
         ):
             self._refused_some = True
             return False
-        if not len(batch):
+        count = len(batch)
+        if not count:
             return True
         try:
             watch = self._watches[watcher]
             watch.had_events = True
             size_bytes = batch.size_bytes
             cost_us = EVENT_US + size_bytes // READ_BYTES_PER_US
-            self._gate.meter.count_events(self.flow.client, watch.prefix, len(batch), cost_us, size_bytes)
+            self._gate.meter.count_events(self.flow.client, watch.prefix, count, cost_us, size_bytes)
             head = self._gate.encoded_header(revision) + watch.id_field
-            if len(batch) > TIGHT_EVENTS and size_bytes > TIGHT_BYTES and self._member.memory.is_tight:
+            if count > TIGHT_EVENTS and size_bytes > TIGHT_BYTES and self._member.memory.is_tight:
                 batch = batch.left_on_disk()
             if batch.versions is not None:
                 fragment_bytes = self._fragment_bytes if watch.allows_fragments else 0
                 self._enqueue(_Response(head, b"", batch.versions, fragment_bytes))
                 return True
-            if not watch.allows_fragments or size_bytes <= self._fragment_bytes or len(batch) == 1:
+            if not watch.allows_fragments or size_bytes <= self._fragment_bytes or count == 1:
                 self._send(head, batch.encoded)
                 return True
             parts = [part.encoded for part in batch.fragments(self._fragment_bytes)]
@@ -249,7 +250,7 @@ class _WatchStream:
         if watch is None:
             return
         del self._watchers[watch.id]
-        self._release(watcher)
+        self._release(watcher, watch)
         response = WatchResponse(watch_id=watch.id, canceled=True, compact_revision=compact_revision)
         # Without a revision, as in etcd: the client has not seen everything up to any revision.
         self._gate.fill(response.header, has_revision=False)
@@ -315,7 +316,7 @@ class _WatchStream:
         self._room.remove_stream(self.flow, self)
         self._has_queued.set()
         watches, self._watches, self._watchers = self._watches, {}, {}
-        this_scheduler().start(_each(watches, self._end_watcher), Priority.CLIENT)
+        this_scheduler().start(self._end_all(watches), Priority.CLIENT)
         self._member.state.auth_changes.listeners.discard(self._listener)
         self._listener = _check_nothing  # a cycle would keep the stream in memory
         for timer in (self._progress_timer, self._progress_retry):
@@ -387,8 +388,7 @@ class _WatchStream:
         watcher = self._watchers.pop(watch_id, None)
         if watcher is None:
             return
-        del self._watches[watcher]
-        self._end_watcher(watcher)
+        self._end_watcher(watcher, self._watches.pop(watcher))
         self._respond(WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason))
 
     def _shed(self, error: KvError) -> int:
@@ -399,17 +399,22 @@ class _WatchStream:
             return STREAM_BYTES
         watch_id = next(reversed(self._watchers))
         watcher = self._watchers[watch_id]
-        self._gate.meter.count_refusal(self.flow.client, prefix_of(watcher.spec.key))
+        self._gate.meter.count_refusal(self.flow.client, self._watches[watcher].prefix)
         self._cancel(watch_id, str(error.args[0]))
         return watch_bytes(watcher.spec)
 
-    def _end_watcher(self, watcher: Watcher) -> None:
-        self._member.hub.cancel(watcher)
-        self._release(watcher)
+    def _end_all(self, watches: dict[Watcher, _Watch]) -> Steps[None]:
+        for watcher, watch in watches.items():
+            self._end_watcher(watcher, watch)
+            yield None
 
-    def _release(self, watcher: Watcher) -> None:
+    def _end_watcher(self, watcher: Watcher, watch: _Watch) -> None:
+        self._member.hub.cancel(watcher)
+        self._release(watcher, watch)
+
+    def _release(self, watcher: Watcher, watch: _Watch) -> None:
         self._room.release(self.flow, watch_bytes(watcher.spec))
-        self._gate.meter.count_watches(self.flow.client, prefix_of(watcher.spec.key), -1)
+        self._gate.meter.count_watches(self.flow.client, watch.prefix, -1)
 
     def _report_progress(self) -> None:
         """Report the revision that all watches have reached, now or as soon as none of them is behind."""

@@ -74,7 +74,7 @@ class Write(Ticket):
 
     def start(self) -> None:
         payload, self._payload = self._payload, b""  # the proposal has a copy
-        self._gate.member.consensus.propose(self._kind, payload, self._finish, self._caller)
+        self._gate.consensus.propose(self._kind, payload, self._finish, self._caller)
 
     def refuse(self, error: KvError) -> None:
         if self._receipt is not None:

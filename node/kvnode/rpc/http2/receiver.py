@@ -160,7 +160,9 @@ class Receiver:
             self._take(kind, flags, stream_id, data, start, stop)
             if sender.transport is None:
                 return b""
-            is_turn_over = turn.is_over(shares)
+            # One look at the clock is enough for a request's headers and its data.
+            if kind != HEADERS or end - position < FRAME_HEAD_BYTES or data[position + 3] != DATA:
+                is_turn_over = turn.is_over(shares)
         if self._receive_window < self._limits.connection_window_bytes // 2:
             sender.send(window_update(0, self._limits.connection_window_bytes - self._receive_window))
             self._receive_window = self._limits.connection_window_bytes

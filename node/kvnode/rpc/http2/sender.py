@@ -338,7 +338,8 @@ class Sender:
 
     def forget(self, stream: Stream) -> None:
         """Remove a stream that is over."""
-        if self.streams.pop(stream.id, None) is not None:
+        if stream.id in self.streams:
+            del self.streams[stream.id]  # compiled, this is faster than ``pop``
             self.open_bytes -= stream.cost_bytes
         if stream.held_bytes:
             self.drop(stream)

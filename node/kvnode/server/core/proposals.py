@@ -201,8 +201,9 @@ class Proposals:
     def resolve(self, results: Iterable[tuple[int, object]]) -> None:
         """Answer writes that were applied."""
         for request_id, result in results:
-            write = self._waiting.pop(request_id, None)
+            write = self._waiting.get(request_id)
             if write is not None:
+                del self._waiting[request_id]  # compiled, this is faster than ``pop``
                 self._bytes -= len(write.command)
                 tell(write.done, result, self._on_error)
 
