@@ -562,10 +562,10 @@ async def test_logins_of_disconnected_clients_are_dropped(
     authenticate = member.client.method("/etcdserverpb.Auth/Authenticate")
     calls = [authenticate(credentials("root", "wrong").SerializeToString()) for _ in range(100)]
     passwords = member.served.services._passwords
-    await until(lambda: passwords.window.waiting.count + passwords.window.used_us == 100)
+    await until(lambda: passwords.window.waiting.count + passwords.window.used_us == 99)  # and the reserve
     for call in calls:
         call.cancel()
     await until(lambda: passwords.window.waiting.count + passwords.window.used_us == 0)
     may_go_on.set()
     assert await member.client.refused("Auth/Authenticate", credentials("root", "last")) == FAILED
-    assert len(compared) <= 1 + (os.cpu_count() or 1)
+    assert len(compared) <= 2 + (os.cpu_count() or 1)

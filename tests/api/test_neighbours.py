@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 from kvnode.api import admission
-from kvnode.api.load.flow import Flow
+from kvnode.api.load.flow import Flow, host_of
 from kvnode.api.server import Services
 from kvnode.api.services import passwords
 from kvnode.api.services.watch_room import STREAM_BYTES, WATCH_BYTES
@@ -18,6 +18,7 @@ from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.commands import CommandKind, encode_lease_ids
 from kvnode.auth.caller import MEMBER
 from kvnode.config.node import NodeConfig
+from kvnode.mvcc import watch
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.raft.messages import Propose
 from kvnode.server import peer_side
@@ -63,19 +64,63 @@ async def test_a_write_overtakes_a_bulk_load_which_keeps_its_order(member: Any, 
     services = Services(member)
     noisy = [send(services, NOISY, "KV/Txn", BULK) for _ in range(60)]
     noisy.append(send(services, NOISY, "KV/Put", PUT))
-    assert revision_of(await send(services, quiet, "KV/Txn", BULK)) < 12
+    assert revision_of(await send(services, quiet, "KV/Txn", BULK)) < 32
     revisions = list(map(revision_of, await asyncio.gather(*noisy)))
     assert revisions == sorted(revisions)
     assert services.gate.admission.writes.used_us == 0
 
 
-async def test_a_read_overtakes_a_flood(member: Any) -> None:
+@pytest.mark.parametrize("serializable", [False, True])
+@pytest.mark.parametrize(("range_end", "count"), [(b"", 2000), (b"bulk0", 100)], ids=["gets", "ranges"])
+async def test_a_read_overtakes_a_flood(
+    member: Any, range_end: bytes, count: int, serializable: bool
+) -> None:
     services, order = Services(member), []
-    for peer in [NOISY] * 1000 + [QUIET]:
-        answer = send(services, peer, "KV/Range", pb.RangeRequest(key=b"k"))
+    await send(services, NOISY, "KV/Txn", BULK)
+    services.gate.admission.serializable_reads.limit_us = 1000
+    request = pb.RangeRequest(key=b"bulk/", range_end=range_end, serializable=serializable)
+    for peer in [NOISY] * count + [QUIET]:
+        answer = send(services, peer, "KV/Range", request)
         answer.add_done_callback(lambda _, peer=peer: order.append(peer))
-    await until(lambda: len(order) == 1001)
-    assert order.index(QUIET) < 300
+    await until(lambda: len(order) > count)
+    assert order.index(QUIET) < count // 2
+
+
+async def test_serializable_reads_do_not_wait_behind_those_that_need_a_quorum(member: Any) -> None:
+    services = Services(member)
+    services.gate.admission.reads.limit_us = 0
+    request = pb.RangeRequest(key=b"k", serializable=True)
+    answers = await asyncio.gather(*(send(services, NOISY, "KV/Range", request) for _ in range(500)))
+    assert set(map(revision_of, answers)) == {1}
+    await until(lambda: services.gate.admission.serializable_reads.used_us == 0)
+
+
+class Sink:
+    def __init__(self) -> None:
+        self.sizes: list[int] = []
+
+    def deliver(self, watcher: watch.Watcher, revision: int, batch: Any) -> bool:
+        if len(batch):
+            self.sizes.append(len(batch))
+        return True
+
+
+async def test_many_watchers_fall_behind_instead_of_their_member(
+    member: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "BATCH_MESSAGES", 50)
+    quiet, *many = (Sink() for _ in range(21))
+    for sink in (quiet, *many):
+        member.hub.create(watch.WatchSpec(b"q" if sink is quiet else b"k", reads_disk=True), sink)
+    puts = [PUT] * 30 + [pb.PutRequest(key=b"q")]
+    # These pass no admission here, like the writes through another member.
+    propose = member.consensus.propose_and_wait
+    await asyncio.gather(*(propose(CommandKind.PUT, put.SerializeToString()) for put in puts))
+    assert (quiet.sizes, member.hub.slow_count) == ([1], 20)
+    while member.hub.catch_up():
+        pass
+    await propose(CommandKind.PUT, PUT.SerializeToString())
+    assert [sink.sizes for sink in many] == [[1, 1, 1, 27, 1]] * 20
 
 
 async def test_few_copies_are_proposed_and_none_after_its_timeout(
@@ -166,16 +211,19 @@ async def test_a_flood_of_logins_locks_nobody_else_out(monkeypatch: pytest.Monke
             )
 
         async with slot_in(window, Flow(b"the test", "")):
-            flood = [log_in("writer") for _ in range(30)]
-            await until(lambda: window.refused == 10)
-            others = [log_in("root"), log_in("reader")]
-            await until(lambda: window.refused == 12)
-        await asyncio.gather(*others)
+            async with slot_in(window, Flow(host_of(NOISY), "holds the host's reserve")):
+                flood = [log_in("writer") for _ in range(30)]
+                await until(lambda: window.refused == 10)
+                await log_in("root")
+                queued = log_in("reader")
+                await until(lambda: window.refused == 11)
+            await log_in("both")
+        await queued
         assert sum(not each.done() for each in flood) > 10
         outcomes = await asyncio.gather(*flood, return_exceptions=True)
     assert [each.message for each in outcomes if not isinstance(each, bytes)] == [
         TooManyRequestsError().message
-    ] * 12
+    ] * 11
 
 
 async def test_who_leaks_watches_loses_the_newest_to_other_users() -> None:

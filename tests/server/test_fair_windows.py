@@ -185,15 +185,18 @@ def test_the_window_grows_for_a_client_alone_and_for_a_slow_disk() -> None:
     assert limit_us() == limit_us() == LEAST_US + 32_000
     stats.wal_fsync_s.observe(0.0005)
     assert limit_us() == LEAST_US
+    stats.wal_fsync_s.observe(0.01)
+    stats.log_bytes += 2**22
+    assert limit_us() == LEAST_US, "a large sync is slow on any disk"
 
 
 def test_the_window_of_a_client_alone_doubles_while_the_member_idles() -> None:
     sizing, limit_us = Sizing(MemberStats()), LEAST_US
     for has_idled, next_us in (
-        (True, 32_000),
-        (True, 64_000),
-        (False, 64_000),
-        (True, 128_000),
+        (True, 48_000),
+        (True, 96_000),
+        (False, 96_000),
+        (True, 192_000),
         (True, MOST_US),
     ):
         limit_us = sizing.limit_us(limit_us, is_alone=True, has_idled=has_idled)

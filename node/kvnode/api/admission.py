@@ -34,6 +34,9 @@ PERIOD_S = 0.25
 BUSY_PART: Final = 0.8
 MOST_WAITING: Final = 10_000
 RESERVE_US: Final = 2000
+#: Serializable reads get half of a turn.  The rest is for reading requests, so that they wait in a fair queue
+#: and not in their sockets.
+TURN_READS_US: Final = 5000
 #: A put with ``ignore_value`` has a few bytes, but makes every member store a value again, which may be large
 #: by then.  Thousands would fit into one log entry, and no member would have the memory to apply it.
 COPY_US: Final = 5000
@@ -50,11 +53,20 @@ class Admission:
         self._member = member
         self._loop = asyncio.get_running_loop()
         soon, size_bytes = self._loop.call_soon, member.memory.writes_bytes
-        self.writes = Window(soon, LEAST_US, MOST_WAITING, size_bytes, RESERVE_US)
+        self._memory_us = size_bytes // 4 // WRITTEN_BYTES_PER_US
+        self.writes = Window(soon, min(LEAST_US, self._memory_us), MOST_WAITING, size_bytes, RESERVE_US)
         self.reads = Window(soon, LEAST_US, 2 * MOST_WAITING, 0, RESERVE_US)
+        #: These need no quorum, so they must not wait behind reads that do.
+        self.serializable_reads = Window(soon, TURN_READS_US, 2 * MOST_WAITING, 0, RESERVE_US)
+        self._answered: list[Ticket] = []
         self.copies = Window(soon, MOST_COPIES * COPY_US, MOST_WAITING, size_bytes)
         #: For the metrics.  Services add their own.
-        self.windows = {"writes": self.writes, "reads": self.reads, "copies": self.copies}
+        self.windows = {
+            "writes": self.writes,
+            "reads": self.reads,
+            "serializable_reads": self.serializable_reads,
+            "copies": self.copies,
+        }
         self.memory = ClientMemory(member.memory.requests)
         #: The connections that were used in this period, by address.
         self.flows: dict[str, Flow] = {}
@@ -76,6 +88,17 @@ class Admission:
         if not self._has_timer:
             self._begin_period(PERIOD_S / 10)  # a burst after a pause soon gets the window that it needs
         window.enter(ticket)
+
+    def leave_after_turn(self, ticket: Ticket) -> None:
+        """Count an answered request until the next turn of the event loop."""
+        if not self._answered:
+            self._loop.call_soon(self._end_turn)
+        self._answered.append(ticket)
+
+    def _end_turn(self) -> None:
+        answered, self._answered = self._answered, []
+        for ticket in answered:
+            ticket.leave()
 
     def enter_later(self, window: Window, ticket: Ticket, delay_s: float) -> None:
         """Raises ``MemoryBudgetError``."""
@@ -100,7 +123,7 @@ class Admission:
 
     def end_period(self) -> None:
         """Size the windows anew, and fail the requests that have waited too long."""
-        member, windows = self._member, [self.writes, self.reads, self.copies]
+        member, windows = self._member, [self.writes, self.reads, self.serializable_reads, self.copies]
         sizing = self._sizing
         peak_us = max(math.ceil(self.writes.peak_us * sizing.slowness), self.reads.peak_us)
         foreign_writes = member.applier.store.current_revision - self._revision - self.own_writes
@@ -115,8 +138,7 @@ class Admission:
         if member.applier.following.is_on:
             limit_us = MOST_US  # the requests go to a source, which may be far away
         self.flows.clear()
-        memory_us = member.memory.writes_bytes // 4 // WRITTEN_BYTES_PER_US
-        self.writes.begin_period(min(max(math.ceil(limit_us / sizing.slowness), LEAST_US), memory_us))
+        self.writes.begin_period(min(sizing.corrected_us(limit_us), self._memory_us))
         self.reads.begin_period(limit_us)
         self._has_timer = False
         if peak_us or any(window.waiting.count for window in windows):

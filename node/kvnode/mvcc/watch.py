@@ -41,6 +41,11 @@ CATCH_UP_WATCHERS: Final = 5000
 #: A step of ``notify`` or ``catch_up`` handles about this many changes, or this many watchers.
 #: Not ``Final``, so that tests can have short steps.
 STEP_COUNT = 2000
+#: After this many messages for one batch of the store, a revision with ``MANY_WATCHERS`` leaves them to
+#: ``catch_up``.  Other members admit writes without knowing these watchers, so this one would otherwise fall
+#: ever further behind.  Its own admission allows about this many.  Not ``Final``, so that tests can have few.
+BATCH_MESSAGES = 100_000
+MANY_WATCHERS: Final = 16
 #: This many bytes of previous pairs count as another event.  If only events counted, a step with 30 deleted
 #: values of 1 MB would take 0.15 s.
 PREVIOUS_BYTES: Final = 1000
@@ -108,7 +113,7 @@ class Watcher:
 
 _SYNCED: Final = 1
 _UNSYNCED: Final = 2
-#: Unsynced, because the sink has refused a batch.
+#: Unsynced, because the sink has refused a batch, or ``notify`` has postponed one.
 _BLOCKED: Final = 3
 _ENDED: Final = 4
 
@@ -135,6 +140,8 @@ class WatchHub:
         self._slice_compacted = 0
         #: Whether synced watchers don't have all of ``revision`` yet.
         self._is_notifying = False
+        #: The last revision of the store's batch that is being delivered, and its messages so far.
+        self._batch_revision = self._batch_messages = 0
         #: Number of events that sinks have taken, for metrics.
         self.delivered_events = 0
         #: Counts the refused batches.  Replace it only while there are none.
@@ -235,6 +242,7 @@ class WatchHub:
             for group in groups:
                 matched.setdefault(group, []).append(change)
         events = _Events(self._store, self.encoded_limit_bytes)
+        is_postponed = self._exceeds_batch(sum([len(group.members) for group in matched]))
         slow: list[Watcher] = []
         served = 0
         for group, group_changes in matched.items():
@@ -252,7 +260,9 @@ class WatchHub:
                     served += 0 if batch is None else len(batch)
                 if batch is None or revision < watcher.next_revision or watcher.state != _SYNCED:
                     continue
-                if watcher.sink.deliver(watcher, revision, batch):
+                if is_postponed and watcher.spec.reads_disk:
+                    slow.append(watcher)
+                elif watcher.sink.deliver(watcher, revision, batch):
                     self.delivered_events += len(batch)
                 else:
                     self._keep_pending(watcher, revision, batch, revision + 1)
@@ -267,6 +277,14 @@ class WatchHub:
             watcher.state = _BLOCKED
             self._blocked[watcher] = None
         self._is_notifying = False
+
+    def _exceeds_batch(self, messages: int) -> bool:
+        """Count a revision's messages.  Return whether its watchers must catch up later."""
+        if self._batch_revision != self._store.current_revision:
+            self._batch_revision, self._batch_messages = self._store.current_revision, 0
+        is_full = self._batch_messages > BATCH_MESSAGES
+        self._batch_messages += messages
+        return is_full and messages >= MANY_WATCHERS
 
     def catch_up(self, max_revisions: int = CATCH_UP_REVISIONS) -> bool:
         """Serve unsynced watchers.  Return whether another call would make progress at once.

@@ -20,6 +20,7 @@ __all__ = [
     "WRITTEN_BYTES_PER_US",
     "copies_in",
     "first_key",
+    "first_step_us",
     "keys_cost_us",
     "operations_in",
     "ranges_cost_us",
@@ -31,6 +32,8 @@ CALL_US: Final = 100
 #: A key that is written or deleted, and a message to one watcher.
 KEY_US: Final = 6
 EVENT_US: Final = 2
+#: The first step of a range, which may read some megabytes.
+STEP_US: Final = 4000
 WRITTEN_BYTES_PER_US: Final = 256
 READ_BYTES_PER_US: Final = 1024
 
@@ -44,15 +47,28 @@ def keys_cost_us(hub: WatchHub, keys: list[bytes], size_bytes: int) -> int:
 
 
 def ranges_cost_us(store: Store, request: TxnRequest | DeleteRangeRequest) -> int:
-    """Return the cost of the ranges that a write deletes or reads."""
+    """Return the cost of the ranges that a request deletes or reads."""
     keys = 0
     for operation in operations_in(request):
         if not isinstance(operation, PutRequest) and operation.range_end:
-            count = store.index.count(operation.key, stop_of(operation.range_end))
-            if isinstance(operation, RangeRequest):
-                count = 0 if operation.count_only else min(count, max(operation.limit, 0) or count)
-            keys += count
+            keys += _count_keys(store, operation)
     return keys * KEY_US
+
+
+def first_step_us(store: Store, request: RangeRequest | TxnRequest) -> int:
+    """Return the cost of a read until it is answered or joins the long ranges."""
+    if isinstance(request, RangeRequest):
+        cost_us = _count_keys(store, request) * KEY_US if request.range_end else 0
+    else:
+        cost_us = ranges_cost_us(store, request)
+    return min(cost_us, STEP_US)
+
+
+def _count_keys(store: Store, request: RangeRequest | DeleteRangeRequest) -> int:
+    count = store.index.count(request.key, stop_of(request.range_end))
+    if isinstance(request, RangeRequest):
+        return 0 if request.count_only else min(count, max(request.limit, 0) or count)
+    return count
 
 
 def copies_in(request: TxnRequest) -> int:

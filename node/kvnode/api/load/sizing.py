@@ -1,5 +1,6 @@
 """Chooses the size of the windows for writes and reads.  ``make bench-neighbours`` shows the effect."""
 
+import math
 from collections.abc import Iterable, Sequence
 from statistics import median_high
 from typing import Final
@@ -10,17 +11,20 @@ from kvnode.server.stats import MemberStats
 
 __all__ = ["LEAST_US", "MOST_US", "Sizing", "has_one_client"]
 
-#: About 150 small puts.  With a smaller window, the fixed cost of each batch would lower the rate.
-LEAST_US: Final = 4000
+#: About 600 small puts.  Each batch costs about 1 ms besides its writes, so a quarter of this window lowers
+#: the rate of a bulk load by a third.
+LEAST_US: Final = 16_000
 MOST_US: Final = 200_000
 #: The window grows by this many times the delay of disk and network, so that the member isn't left idle.
 DELAY_TIMES: Final = 4
 #: A client without neighbours gets a window of at least this many times the size.
-ALONE_TIMES: Final = 8
+ALONE_TIMES: Final = 3
 #: A connection counts as a neighbour if the average one has this many times its load.
 UNEVEN_TIMES: Final = 8
 #: The estimates of cost are corrected by at most this factor.
 MOST_SLOWNESS: Final = 8.0
+#: Larger syncs show the disk's bandwidth rather than its delay.  They grow with the window that they size.
+SMALL_SYNC_BYTES: Final = 256 * 1024
 
 
 class Sizing:
@@ -30,6 +34,7 @@ class Sizing:
         self._stats = stats
         self._syncs = list(stats.wal_fsync_s.counts)
         self._sync_s = 0.0
+        self._log_bytes = stats.log_bytes
         self._limit_us = LEAST_US
         self._applied_s = stats.apply_s.total
         #: How many times as long writes take as estimated, for example on a slow machine or uncompiled.
@@ -55,6 +60,10 @@ class Sizing:
         self._limit_us = min(limit_us, MOST_US)
         return self._limit_us
 
+    def corrected_us(self, limit_us: int) -> int:
+        """Return the estimated cost of the writes that really take ``limit_us``."""
+        return max(math.ceil(limit_us / self.slowness), LEAST_US)
+
     def _delay_s(self) -> float:
         """Return the time of a fast sync and a fast round trip.
 
@@ -62,10 +71,12 @@ class Sizing:
         """
         syncs = self._stats.wal_fsync_s
         before, self._syncs = self._syncs, list(syncs.counts)
-        if before != self._syncs:
-            self._sync_s = _fast_s(
-                syncs.bounds, [now - then for now, then in zip(self._syncs, before, strict=True)]
-            )
+        before_bytes, self._log_bytes = self._log_bytes, self._stats.log_bytes
+        counts = [now - then for now, then in zip(self._syncs, before, strict=True)]
+        if any(counts):
+            sync_s = _fast_s(syncs.bounds, counts)
+            are_small = self._log_bytes - before_bytes <= sum(counts) * SMALL_SYNC_BYTES
+            self._sync_s = sync_s if are_small else min(sync_s, self._sync_s)
         trips = [peer.round_trip_s for peer in self._stats.peers.values() if peer.is_connected]
         return self._sync_s + median_high([_fast_s(each.bounds, each.counts) for each in trips] or [0.0])
 

@@ -14,7 +14,7 @@ from kvnode.server.errors import RequestTimeoutError, TooManyRequestsError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError
 
-__all__ = ["Slot", "Ticket", "Window"]
+__all__ = ["RESERVE_PARTS", "Slot", "Ticket", "Window"]
 
 #: One client may use this part of the reserve.
 RESERVE_PARTS: Final = 4

@@ -82,7 +82,7 @@ class KvService:
         )
 
     def range(self, payload: bytes, call: UnaryCall) -> None:
-        """Read keys: at once if ``serializable``, otherwise when local state is known to be current."""
+        """Read keys.  Unless ``serializable``, wait until local state is known to be current."""
         key, is_serializable = read_get(payload)
         if key:  # a plain get is always valid
             self._gate.check_service(call, allowed_on_learner=is_serializable)

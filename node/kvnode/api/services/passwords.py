@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from kvnode.api.load.flow import Flow
-from kvnode.api.load.window import Window
+from kvnode.api.load.window import RESERVE_PARTS, Window
 from kvnode.api.slots import slot_in
 from kvnode.server.errors import StoppedError
 from kvnode.status import KvError
@@ -44,9 +44,12 @@ class Passwords:
         self._cost = cost
         #: Created when first needed.
         self._threads: ThreadPoolExecutor | None = None
-        #: At most half of the cores, because other work needs the rest.
+        #: At most half of the cores, because other work needs the rest.  One more thread serves the
+        #: reserve: a login for each of a few hosts, under a name that has nothing waiting.
         self._workers = max(1, (os.cpu_count() or 1) // 2)
-        self.window = Window(asyncio.get_running_loop().call_soon, self._workers, _LIMIT_COUNT)
+        self.window = Window(
+            asyncio.get_running_loop().call_soon, self._workers, _LIMIT_COUNT, reserve_us=RESERVE_PARTS
+        )
         #: The time of one hash: 60 ms at the default cost.
         self.cost_us = 60 << cost
         self._is_closed = False
@@ -92,7 +95,9 @@ class Passwords:
                 if self._is_closed:
                     raise StoppedError
                 if self._threads is None:
-                    self._threads = ThreadPoolExecutor(self._workers, thread_name_prefix="kvnode-password")
+                    self._threads = ThreadPoolExecutor(
+                        self._workers + 1, thread_name_prefix="kvnode-password"
+                    )
                 return await asyncio.get_running_loop().run_in_executor(self._threads, work)
         except asyncio.CancelledError:
             if self._is_closed:

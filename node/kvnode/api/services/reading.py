@@ -10,7 +10,7 @@ import time
 
 from kvnode.api.answer_line import SMALL_BYTES
 from kvnode.api.gate import Gate
-from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, first_key
+from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, first_key, first_step_us
 from kvnode.api.load.usage import READ, prefix_of
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import UnaryCall
@@ -41,7 +41,10 @@ class Read(Ticket):
     ) -> None:
         flow = gate.flow(call)
         # Only the answer shows what a read costs, so expect it to be like the connection's last one.
-        cost_us = max(flow.read_us, REQUEST_US if isinstance(request, bytes) else CALL_US)
+        if isinstance(request, bytes):
+            cost_us = max(flow.read_us, REQUEST_US)
+        else:
+            cost_us = max(flow.read_us or first_step_us(gate.applier.store, request), CALL_US)
         super().__init__(flow, cost_us, len(payload), gate.now_s())
         self._gate = gate
         self._long_ranges = long_ranges
@@ -50,19 +53,21 @@ class Read(Ticket):
         self._call = call
         self._charged_bytes = 0
         self._scanned_us = 0
+        self._is_serializable = False
 
     def submit(self, is_serializable: bool) -> None:
-        """Answer at once if ``is_serializable``, otherwise when local state is known to be current."""
-        if is_serializable:
-            self.flow.cost_us += self.cost_us
-            self._answer(None)
-        else:
-            admission = self._gate.admission
-            self._charged_bytes = self._gate.charge(self.flow.client, self._payload)
-            admission.enter(admission.reads, self)
+        """Answer when its turn comes and, unless ``is_serializable``, local state is known to be current."""
+        admission = self._gate.admission
+        self._is_serializable = is_serializable
+        self._charged_bytes = self._gate.charge(self.flow.client, self._payload)
+        admission.enter(admission.serializable_reads if is_serializable else admission.reads, self)
 
     def start(self) -> None:
-        self._gate.linearizable(self._answer)
+        if self._is_serializable:
+            self._gate.admission.leave_after_turn(self)
+            self._answer(None)
+        else:
+            self._gate.linearizable(self._answer)
 
     def refuse(self, error: KvError) -> None:
         self._answer(error)
@@ -72,7 +77,8 @@ class Read(Ticket):
 
     def _answer(self, error: KvError | None) -> None:
         gate = self._gate
-        self.leave()
+        if not self._is_serializable:
+            self.leave()
         self._release()
         if error is not None:
             self._end(error)
