@@ -210,8 +210,7 @@ class _WatchStream:
         queue = self._queue
         if (
             self._is_closed
-            or (queue and len(queue) >= self._queue_limit())
-            or self._queued_bytes >= QUEUE_BYTES
+            or (queue and (len(queue) >= self._queue_limit() or self._queued_bytes >= QUEUE_BYTES))
             or ((queue or self._is_writing) and self._member.memory.events.room_bytes <= 0)
         ):
             self._refused_some = True

@@ -290,7 +290,11 @@ class Call(Stream):
             packed = gzip.compress(b"".join(parts), 1, mtime=0)
             sender.send_data(self, _prefix_of(b"\1", len(packed)) + packed)
         elif size_bytes < JOINED_BYTES:
-            sender.send_data(self, _prefix_of(b"\0", size_bytes) + b"".join(parts))
+            size = size_bytes.to_bytes(4, "big")
+            if len(parts) == 2:  # an event for a watcher; compiled, this is faster than a join
+                sender.send_data(self, b"\0%b%b%b" % (size, parts[0], parts[1]))
+            else:
+                sender.send_data(self, b"\0%b%b" % (size, b"".join(parts)))
         else:
             sender.send_data(self, _prefix_of(b"\0", size_bytes) + parts[0])
             for part in parts[1:]:
