@@ -23,6 +23,7 @@ from kvnode.rpc.http2.frames import (
     reset,
 )
 from kvnode.rpc.http2.header_blocks import AnswerHeaders
+from kvnode.rpc.http2.vectored import write_parts
 from kvnode.rpc.stopping import is_list
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ DEFAULT_WINDOW_BYTES: Final = 65535
 #: Queued data are written in portions of this size, so that other connections get their turn.  With 128 KiB,
 #: lists took a tenth longer.
 PORTION_BYTES: Final = 512 * 1024
+#: A smaller portion is joined before it is written, which is faster than passing on its parts.
+UNJOINED_BYTES: Final = 128 * 1024
 #: Frames are never larger, even if the client accepts that, so that its streams take turns.
 MAX_FRAME_BYTES: Final = 128 * 1024
 #: A connection writes at most this many portions in a turn.  Otherwise a client that reads fast enough would
@@ -408,8 +411,7 @@ class Sender:
                 self._touch()  # go on in the next turn
                 break
             portions += 1
-            self._pump()
-            self.write()
+            self.write(self._pump() >= UNJOINED_BYTES)
         if (
             self.is_paused
             and not self.is_stalled
@@ -422,19 +424,23 @@ class Sender:
         if self.when_empty is not None and not self.streams:
             self.when_empty()
 
-    def write(self) -> None:
+    def write(self, is_large: bool = False) -> None:
         """Write the frames that are ready, if there are any."""
         out = self._out
         self._out_bytes = 0
         self._open_stream = None
-        if out:
+        if out and is_large:
+            self._written_bytes += sum(map(len, out))
+            write_parts(self.transport, out)
+            out.clear()
+        elif out:
             data = out[0] if len(out) == 1 else b"".join(out)
             self.transport.write(data)
             out.clear()
             self._written_bytes += len(data)
 
-    def _pump(self) -> None:
-        """Move a portion of the queued data to ``_out``, one frame of each stream in turn."""
+    def _pump(self) -> int:
+        """Move a portion of the queued data to ``_out``, a frame of each stream in turn; return its size."""
         portion_bytes = 0
         ready = self._ready
         allowance = self.allowance
@@ -444,7 +450,9 @@ class Sender:
             pending = stream.pending
             if pending is None or stream.send_window <= 0:
                 continue
-            size_bytes = min(stream.pending_bytes, stream.send_window, self.send_window, self.max_frame_bytes)
+            frames = 1 if ready else max((PORTION_BYTES - portion_bytes) // self.max_frame_bytes, 1)
+            room_bytes = frames * self.max_frame_bytes
+            size_bytes = min(stream.pending_bytes, stream.send_window, self.send_window, room_bytes)
             stream.pending_bytes -= size_bytes
             stream.send_window -= size_bytes
             self.send_window -= size_bytes
@@ -452,8 +460,7 @@ class Sender:
             # Rounded down: a client that opens its window by only a few bytes earns nothing.
             allowance.left += size_bytes // Allowance.BYTES_PER_FRAME
             self.has_sent_since_ping = True
-            self._out.append(size_bytes.to_bytes(3, "big") + b"\x00\x00" + stream.id_bytes)
-            freed_bytes = _move_octets(pending, size_bytes, self._out)
+            freed_bytes = self._add_frames(stream, pending, size_bytes)
             stream.held_bytes -= freed_bytes
             self.held_bytes -= freed_bytes
             stream.answer_bytes -= freed_bytes
@@ -469,6 +476,27 @@ class Sender:
                 self._end(stream)
             else:
                 stream.writable()
+        return portion_bytes
+
+    def _add_frames(self, stream: Stream, pending: deque[bytes | memoryview], size_bytes: int) -> int:
+        """Move so many bytes to ``_out`` as DATA frames; return the size of the finished parts."""
+        out, freed_bytes = self._out, 0
+        while size_bytes > 0:
+            frame_bytes = min(size_bytes, self.max_frame_bytes)
+            head = frame_bytes.to_bytes(3, "big") + b"\x00\x00" + stream.id_bytes
+            # Frames that end within the first part need only a view each.
+            inner_bytes = (min(size_bytes, len(pending[0])) - 1) // frame_bytes * frame_bytes
+            if inner_bytes:
+                view = memoryview(pending[0])
+                for at in range(0, inner_bytes, frame_bytes):
+                    out.append(head)
+                    out.append(view[at : at + frame_bytes])
+                pending[0] = view[inner_bytes:]
+            else:
+                out.append(head)
+                freed_bytes += _move_octets(pending, frame_bytes, out)
+            size_bytes -= inner_bytes or frame_bytes
+        return freed_bytes
 
     def report_memory(self, ended_streams_bytes: int = ENDED_STREAMS_BYTES) -> None:
         """Charge what the client makes this server hold.  This may close the connection."""
