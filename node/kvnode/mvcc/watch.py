@@ -218,7 +218,9 @@ class WatchHub:
         if len(changes) > STEP_COUNT:
             return self._notify_many(revision, changes)
         self.on_changes(changes)
-        return self._notify(revision, changes) if len(self._synced) else ()
+        if not len(self._synced) or (len(changes) == 1 and not self._synced.matches(changes[0].key)):
+            return ()
+        return self._notify(revision, changes)
 
     def _notify_many(self, revision: int, changes: Sequence[Change]) -> Steps[None]:
         if len(self._synced):

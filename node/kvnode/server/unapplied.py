@@ -3,7 +3,14 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvnode.apply.commands import CommandKind, decode_as_user, decode_commands, decode_lease_ids, parse
+from kvnode.apply.commands import (
+    AS_USER_KIND_OFFSET,
+    CommandKind,
+    decode_as_user,
+    decode_commands,
+    decode_lease_ids,
+    parse,
+)
 from kvnode.apply.errors import MalformedCommandError
 from kvnode.pb.rpc_pb2 import LeaseRevokeRequest
 from kvnode.raft.errors import CompactedError, UnavailableError
@@ -16,6 +23,7 @@ __all__ = ["may_affect_leases", "unapplied_entries"]
 MOST_COMMANDS: Final = 2000
 MOST_BYTES: Final = 16 * 2**20
 
+_AS_USER: Final = int(CommandKind.AS_USER)
 #: These end no lease, shorten none, and don't stop renewals.  A kind that isn't listed makes renewals wait.
 _HARMLESS: Final = frozenset(
     {
@@ -60,7 +68,9 @@ def may_affect_leases(entries: Iterable[Entry], lease_ids: set[int]) -> bool:
 
 
 def _may_affect(kind: int, payload: bytes, lease_ids: set[int]) -> bool:
-    if kind == CommandKind.AS_USER:
+    if kind == _AS_USER:
+        if len(payload) > AS_USER_KIND_OFFSET and payload[AS_USER_KIND_OFFSET] in _HARMLESS:
+            return False  # without a copy of the command
         _, kind, payload = decode_as_user(payload)
     if kind in _HARMLESS:
         return False
