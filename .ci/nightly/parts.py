@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 
-_PYTEST = "$VENV_PYTHON -m pytest -q --numprocesses ${JOBS:-3} --dist worksteal --slice $SLICE/$SLICES $TESTS"
+_PYTEST = "$VENV_PYTHON -m pytest -q --numprocesses ${JOBS:-3} --dist worksteal --slice $SLICE/$SLICES"
 _E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/e2e/run "$@"'
 
 
@@ -35,7 +35,7 @@ class Part:
 
     @property
     def command(self) -> str:
-        return self.run or (_E2E if self.is_on_kubernetes else _PYTEST)
+        return self.run or (_E2E if self.is_on_kubernetes else f"{_PYTEST} -m nightly $TESTS")
 
     @property
     def preparation(self) -> str:

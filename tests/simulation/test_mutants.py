@@ -40,6 +40,7 @@ def test_an_outdated_mutant_is_an_error() -> None:
 )
 def test_the_simulation_finds_a_deliberate_fault(name: str) -> None:
     caught = hunt(BY_NAME[name])
+    print(name, caught)
     assert caught.by, f"{name}: {BY_NAME[name].fault}: not found in {caught.seeds} seeds"
 
 

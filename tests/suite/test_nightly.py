@@ -31,7 +31,8 @@ def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Con
     for each in PARTS:
         assert each.files or each.run, f"{each.name} has no tests"
         assert all(("/e2e/" in file) == each.is_on_kubernetes for file in each.files)
-        assert not re.search(r"pytest.* -[mk] ", each.command), "that would leave tests out"
+        is_filtered = re.search(r"pytest.* -(k|m(?! nightly )) ", each.command)
+        assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
         assert each.slices == 1 or not each.files or "--slice" in each.command
 
 
