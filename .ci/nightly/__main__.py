@@ -71,15 +71,14 @@ class Runner:
 
     def _write(self, chosen: Slice, seconds: int, seed: int) -> None:
         today = str(datetime.now(UTC).date())
+        self.passed = json.loads(self._record.read_text())  # another run may have added to it
         self.passed[chosen.name] = Pass(commit=self._commit, date=today, seconds=seconds, seed=seed)
         self._record.write_text(json.dumps(self.passed, indent=2, sort_keys=True) + "\n")
 
 
 def _variables(chosen: Slice, seed: int) -> dict[str, str]:
-    own_seed = str(seed * chosen.part.slices + chosen.number)
     return {
-        "SEED": own_seed,
-        "KVOPERATOR_FAILPOINT_SEED": own_seed,
+        "SEED": str(seed * chosen.part.slices + chosen.number),
         "SLICE": str(chosen.number),
         "SLICES": str(chosen.part.slices),
         "TESTS": " ".join(chosen.part.files),
@@ -115,9 +114,8 @@ def main() -> int:
     commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)[:8]
     runner = Runner(Path(__file__).with_name("passed.json"), commit)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    signal.signal(
-        signal.SIGINT, signal.default_int_handler
-    )  # the commands of a background job would ignore it
+    # The commands of a background job would ignore it.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
     if options.action == "matrix":
         print(json.dumps(sorted({each.part.name for each in slices})))

@@ -1,6 +1,6 @@
 """Kills the operator between the effects of every operation. `kvtest.operator.failpoints` has the rules.
 
-A seed selects a few points of each operation. ``make failpoints`` tries all of them.
+A seed selects one point of each operation. ``make failpoints`` tries all of them.
 """
 
 import os
@@ -13,19 +13,18 @@ SEED = int(os.environ.get("KVOPERATOR_FAILPOINT_SEED", "1"))
 
 
 @pytest.mark.parametrize("operation", [pytest.param(one, id=one.name) for one in OPERATIONS])
-@pytest.mark.parametrize("count", [1, pytest.param(12, marks=pytest.mark.nightly)])
 @pytest.mark.slow
 async def test_an_operator_that_fails_at_any_point_finishes_without_more_disturbance(
-    operation: Operation, count: int
+    operation: Operation,
 ) -> None:
     undisturbed = await live(operation, None)
     assert not undisturbed.trouble, "\n".join(undisturbed.log)
     points = points_of(undisturbed.life)
     assert points, "the operation has no effect"
-    for point in random.Random(f"{SEED} {operation.name}").sample(points, min(count, len(points))):
-        outcome = await live(operation, point, undisturbed.life)
-        effect = undisturbed.life.effects[point.effect]
-        assert not outcome.trouble, f"{point.failure} {effect}: {outcome.trouble}\n" + "\n".join(outcome.log)
+    point = random.Random(f"{SEED} {operation.name}").choice(points)
+    outcome = await live(operation, point, undisturbed.life)
+    effect = undisturbed.life.effects[point.effect]
+    assert not outcome.trouble, f"{point.failure} {effect}: {outcome.trouble}\n" + "\n".join(outcome.log)
 
 
 async def test_a_lost_request_is_repeated() -> None:

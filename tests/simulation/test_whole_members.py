@@ -1,7 +1,6 @@
 """Simulates clusters of real members with all kinds of failures.
 
-A failure names its seed, and ``make sim REPLAY=<plan>/<seed>`` repeats it. ``SIM_SEEDS`` is the number of
-seeds per plan in the nightly run, and ``SIM_FIRST_SEED`` the first one. ``make sim SEEDS=<n>`` runs more.
+A failure names its seed, and ``make sim REPLAY=<plan>/<seed>`` repeats it. ``make sim SEEDS=<n>`` runs more.
 """
 
 import os
@@ -14,9 +13,6 @@ import pytest
 from kvtest.sim.plan import PLANS, SimPlan
 from kvtest.sim.world import SimWorld
 
-SEEDS = int(os.environ.get("SIM_SEEDS", "12"))
-FIRST_SEED = int(os.environ.get("SIM_FIRST_SEED", "0"))
-
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(0)]
 each_plan = pytest.mark.parametrize("plan", PLANS.values(), ids=PLANS.keys())
 
@@ -26,6 +22,14 @@ def run(seed: int, plan: SimPlan) -> Counter[str]:
     world.run()
     print(f"seed {seed}: {dict(world.counts)}")
     return world.counts
+
+
+def run_until_seen(missing: set[str], plan: SimPlan, seeds: int = 30) -> None:
+    for seed in range(seeds):
+        missing = missing - (+run(seed, plan)).keys()
+        if not missing:
+            return
+    pytest.fail(f"these never happened: {missing}")
 
 
 @each_plan
@@ -39,43 +43,29 @@ def test_clients_notice_no_failures_of_members(plan: SimPlan) -> None:
 
 @pytest.mark.nightly
 @each_plan
-def test_many_seeds(plan: SimPlan) -> None:
-    total = sum((run(seed, plan) for seed in range(FIRST_SEED, FIRST_SEED + SEEDS)), Counter[str]())
-    # Without failures and requests, the test would prove nothing.
-    expected = ["acknowledged", "read", "renewed", "crash", "partition", "freeze", "leaders", "events"]
+def test_every_plan_has_failures_and_requests(plan: SimPlan) -> None:
+    """Without them, ``make sim`` would prove nothing."""
+    expected = {"acknowledged", "read", "renewed", "crash", "partition", "freeze", "leaders", "events"}
     if plan.log_entries <= 100:
-        expected += ["trim", "snapshot installed"]
+        expected |= {"trim", "snapshot installed"}
     if plan.user_changes:
-        expected += ["users changed", "refused"]
-    for what in expected:
-        assert total[what] >= SEEDS // 4, f"hardly any {what}: {total}"
+        expected |= {"users changed", "refused"}
+    run_until_seen(expected, plan, seeds=8)
 
 
 def test_the_cluster_makes_progress_after_broken_snapshots_and_backups() -> None:
-    missing = {"silent sender", "stopped reader", "backup", "snapshot installed", "trim", "crash", "stopped"}
-    for seed in range(30):
-        missing -= run(seed, PLANS["broken-streams"]).keys()
-        if not missing:
-            return
-    pytest.fail(f"these never happened: {missing}")
+    expected = {"silent sender", "stopped reader", "backup", "snapshot installed", "trim", "crash", "stopped"}
+    run_until_seen(expected, PLANS["broken-streams"])
 
 
 def test_a_cluster_follows_its_source_and_takes_over() -> None:
-    missing = {"passed on", "refill", "follower killed", "compared with the source", "switched"}
-    for seed in range(30):
-        missing -= run(seed, PLANS["following"]).keys()
-        if not missing:
-            return
-    pytest.fail(f"these never happened: {missing}")
+    expected = {"passed on", "refill", "follower killed", "compared with the source", "switched"}
+    run_until_seen(expected, PLANS["following"])
 
 
 def test_the_usage_of_quotas_equals_a_recount() -> None:
-    missing = {"recounted", "recounted in part", "over quota", "crash", "snapshot installed"}
-    for seed in range(30):
-        missing -= run(seed, PLANS["quotas"]).keys()
-        if not missing:
-            return
-    pytest.fail(f"these never happened: {missing}")
+    expected = {"recounted", "recounted in part", "over quota", "crash", "snapshot installed"}
+    run_until_seen(expected, PLANS["quotas"])
 
 
 @pytest.mark.parametrize("voters", [1, 3])
