@@ -1,13 +1,16 @@
 """A program that imports the modules of kvnode or kvctl once, and forks a process for each line of its input.
 
-`kvtest.forks` starts it. It prints each process's ID, and ends with its input.
+`kvtest.forks` starts it in a new process group. It prints each process's ID. When its input ends, it kills
+the group, so no process outlives a test run that was killed.
 """
 
+import contextlib
 import gc
 import importlib
 import json
 import os
 import runpy
+import signal
 import sys
 import time
 from pathlib import Path
@@ -35,8 +38,10 @@ def serve() -> dict[str, Any]:
             os._exit(0)
         os.close(writer)
         os.waitpid(parent, 0)
-        os.write(1, os.read(reader, 100) or b"cannot fork\n")
+        with contextlib.suppress(BrokenPipeError):
+            os.write(1, os.read(reader, 100) or b"cannot fork\n")
         os.close(reader)
+    os.killpg(os.getpid(), signal.SIGKILL)
     os._exit(0)
 
 

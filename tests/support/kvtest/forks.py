@@ -115,6 +115,7 @@ def _fork(options: tuple[str, ...], turn: int, request: dict[str, Any]) -> int:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
+            process_group=0,
         )
         assert server.stdin is not None
         assert server.stdout is not None
@@ -139,4 +140,4 @@ def _adopt_orphans(is_on: bool) -> None:
 def _stop_servers() -> None:
     for server in _servers.values():
         with server:
-            server.kill()
+            os.killpg(server.pid, signal.SIGKILL)
