@@ -42,7 +42,7 @@ class Runner:
     def draw(self, slices: Sequence[Slice]) -> list[Slice]:
         """The slice for this commit's CI run, or none if no short one has passed yet."""
         short = {name for name, last in self.passed.items() if last["seconds"] <= SLICE_LIMIT_S}
-        fit = [each for each in slices if each.name in short and each.part.suits_ci]
+        fit = [each for each in slices if each.name in short and each.part.drawn]
         return [fit[int(self._commit, 16) % len(fit)]] if fit else []
 
     def run(self, slices: Sequence[Slice], seed: int | None = None, *, records: bool = False) -> bool:

@@ -24,14 +24,11 @@ class Part:
     prepare: str = ""
     packages: Sequence[str] = ()
     compiled: bool = True
+    drawn: bool = False
 
     @property
     def is_on_kubernetes(self) -> bool:
         return any(file.startswith("tests/e2e/") for file in self.files)
-
-    @property
-    def suits_ci(self) -> bool:
-        return not (self.prepare or self.packages or self.is_on_kubernetes)
 
     @property
     def command(self) -> str:

@@ -33,6 +33,7 @@ def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Con
         assert all(("/e2e/" in file) == each.is_on_kubernetes for file in each.files)
         is_filtered = re.search(r"pytest.* -(k|m(?! nightly )) ", each.command)
         assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
+        assert not each.drawn or not (each.prepare or each.packages or each.is_on_kubernetes)
         assert each.slices == 1 or not each.files or "--slice" in each.command
 
 
@@ -51,15 +52,15 @@ def test_only_passes_are_recorded_and_drawn(record: Path) -> None:
     slices = select(
         [
             part("unprepared", "true", prepare="false"),
-            part("some", "[ $SLICE != 2 ]", slices=3),
-            part("demanding", "true", packages=["maven"]),
+            part("some", "[ $SLICE != 2 ]", slices=3, drawn=True),
+            part("timed", "true"),
         ]
     )
     assert Runner(record, "a").run(slices[-1:])
     assert not Runner(record, "a").passed
     assert not Runner(record, "a").draw(slices)
     assert not Runner(record, "a").run(slices, records=True)
-    assert set(Runner(record, "a").passed) == {"some/1", "some/3", "demanding/1"}
+    assert set(Runner(record, "a").passed) == {"some/1", "some/3", "timed/1"}
     drawn = [each.name for commit in "abc" for each in Runner(record, commit).draw(slices)]
     assert drawn == ["some/1", "some/3", "some/1"]
 
