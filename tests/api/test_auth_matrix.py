@@ -30,6 +30,7 @@ from kvnode.rpc.gateway.server import Gateway
 from kvnode.rpc.http import HttpServer
 from kvnode.rpc.stats import RpcStats
 from kvnode.server.tokens import SimpleTokens
+from kvnode.status import InternalError
 from kvtest import documents
 from kvtest.members.secured_member import LEASE_OF_OTHERS, LEASE_OF_R, SecuredMember, jwt_config, secured
 
@@ -241,6 +242,7 @@ async def verdict(member: SecuredMember, case: Case, metadata: Metadata) -> str:
     if isinstance(case.request, lock.LockRequest | election.CampaignRequest):
         # Otherwise the next caller would wait for this one.
         _release(member, case.request.name)
+    assert message != InternalError().message, "a crash is no verdict"
     found = [each for each in VERDICTS if message.endswith(each)]
     return found[0] if found else LET_IN
 
@@ -350,7 +352,9 @@ async def test_an_outdated_signed_token_reaches_no_data(signed: SecuredMember, c
     verdicts = {"gone": await verdict(signed, case, gone)}
     await signed.administer("UserAdd", pb.AuthUserAddRequest(name="victim", password="p"))
     verdicts |= {name: await verdict(signed, case, tuple(metadata)) for name, metadata in old.items()}
-    if case.access in (ANYBODY, ANY_USER):
+    if isinstance(case.request, TopRequest | quota.QuotaUsageRequest):  # their answers name prefixes
+        assert set(verdicts.values()) == {OLD}
+    elif case.access in (ANYBODY, ANY_USER):
         assert set(verdicts.values()) == {LET_IN}
     elif (
         case.access in (READ, WRITE, BOTH)

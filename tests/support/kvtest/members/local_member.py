@@ -264,6 +264,9 @@ class LocalMember:
         for start in range(0, len(blob), 512):
             yield blob[start : start + 512], len(blob) - start - 512
 
+    async def written(self) -> None:
+        """No batch stays open here."""
+
     async def defragment(self) -> None:
         self._engine.compact_range(None, None)
 
