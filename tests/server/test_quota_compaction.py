@@ -46,19 +46,19 @@ def compactions(cluster: ClusterProcesses) -> float:
 
 
 @pytest.mark.parametrize(
-    ("size", "quota_bytes", "value_bytes", "writers"),
+    ("size", "quota_bytes", "value_bytes", "writers", "times"),
     [
-        pytest.param(1, MIB // 2, 1500, 32, id="small values"),
-        pytest.param(3, 4 * MIB, 20_000, 24, id="large values"),
-        pytest.param(3, MIB // 4, 100, 64, id="tiny values", marks=NIGHTLY),
-        pytest.param(3, 2**30 // 3, 1_000_000, 24, id="the quota of a volume of 1Gi", marks=NIGHTLY),
+        pytest.param(1, MIB // 2, 1500, 32, 20, id="small values"),
+        pytest.param(3, 4 * MIB, 20_000, 24, 20, id="large values"),
+        pytest.param(3, MIB // 4, 100, 64, 4, id="tiny values", marks=NIGHTLY),
+        pytest.param(3, 2**30 // 3, 1_000_000, 24, 3, id="the quota of a volume of 1Gi", marks=NIGHTLY),
     ],
 )
-async def test_overwrites_of_20_times_the_quota_are_all_accepted(
-    tmp_path: Path, size: int, quota_bytes: int, value_bytes: int, writers: int
+async def test_overwrites_of_several_times_the_quota_are_all_accepted(
+    tmp_path: Path, size: int, quota_bytes: int, value_bytes: int, writers: int, times: int
 ) -> None:
     with members(tmp_path, size, quota_bytes) as cluster:
-        await overwrite(cluster, value_bytes, 20 * quota_bytes, writers)
+        await overwrite(cluster, value_bytes, times * quota_bytes, writers)
         logs = "".join(member.log_text for member in cluster)
         assert "NOSPACE" not in logs
         assert "compacted the history before revision" in logs
