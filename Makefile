@@ -70,7 +70,7 @@ smoke: $(VENV)/.installed ## run a few tests, to see that a new environment work
 	$(BIN)/python -m pytest -q -m 'not slow and not nightly' tests/api/test_kv_service.py tests/cli/test_node.py
 
 NIGHTLY := PYTHONPATH=.ci $(BIN)/python -m nightly
-nightly: $(VENV)/.installed ## run every test at full size and the long hunts, for hours; PART=sim or PART=sim/2 runs a part or a slice, RECORD=1 records passes
+nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI, for hours; PART=sim or PART=sim/2 runs a part or a slice, RECORD=1 records passes
 	@$(NIGHTLY) run $(PART) $(if $(SEED),--seed $(SEED)) $(if $(RECORD),--record)
 
 nightly-list: $(VENV)/.members ## list the slices of `make nightly`, and when each last passed
