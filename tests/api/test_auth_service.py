@@ -354,7 +354,7 @@ async def test_an_unused_token_expires(member: SecuredMember) -> None:
 
 
 async def test_the_lifetime_of_tokens_can_be_set() -> None:
-    async with secured(auth_token_ttl_s=5.0) as member:
+    async with secured(auth_token_ttl_s=5) as member:
         shown = await member.as_user("both")
         member.member.elapsed_s += 6
         assert await member.client.refused("KV/Range", GET, shown) == INVALID_TOKEN
