@@ -243,6 +243,7 @@ def test_errors_have_etcds_code_and_message(error, code, message):
     assert (error().code, error().message) == (code, message)
 
 
+@pytest.mark.sources
 def test_the_keys_of_a_lease_are_checked_once_for_a_whole_transaction():
     auth = Mock(**{"is_root.return_value": False})
     puts = [{"request_put": {"key": b"%d" % number, "lease": 1 + number % 2}} for number in range(10)]
