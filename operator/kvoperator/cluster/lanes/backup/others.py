@@ -46,11 +46,14 @@ def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[C
     if context.spec.is_hibernated or any(one.is_fenced for one in observed.statuses.values()):
         return ()
     report = report or ArchiverReport()
+    before = tuple(one for one in observed.status.conditions if one.type == kind)
     if rival := _rival(context, report):
+        if not observed.statuses:  # only the members know whether they are fenced
+            return before
         message = f"writes may go to two clusters. Keep one, and hibernate or delete the other: {rival}"
         return (condition(kind, False, _Reason.SUPERSEDED, message, generation=observed.generation),)
     is_unknown = context.spec.backup is not None and not report.location
-    return tuple(one for one in observed.status.conditions if one.type == kind and is_unknown)
+    return before if is_unknown else ()
 
 
 def _rival(context: Context, report: ArchiverReport) -> str:
