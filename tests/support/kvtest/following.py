@@ -36,9 +36,12 @@ async def eventually(condition: Callable[[], Awaitable[Any]], what: str) -> None
 
 async def caught_up(source: Client, target: Client) -> None:
     """Wait until the target has the source's current revision, and each of its endpoints has the follower."""
+    revision, is_following = 0, False
 
     async def is_there() -> bool:
-        revision = (await source.range("any", count_only=True)).header.revision
+        nonlocal revision, is_following
+        if not is_following:  # from then on the goal stays, because a source under load is always ahead
+            revision = (await source.range("any", count_only=True)).header.revision
         found = await control.status(one)
         is_following = found.state.phase == FollowState.FOLLOWING and not found.problem
         return is_following and found.header.revision >= revision and found.lag_s < TIMEOUT_S
