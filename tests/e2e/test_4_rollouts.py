@@ -12,9 +12,9 @@ from kvtest.e2e.kubernetes import eventually
 from kvtest.e2e.release import build_image
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer, start_writer
-from kvtest.released.checkouts import unpack
+from kvtest.released.checkouts import RELEASES, unpack
 
-RELEASE = "a700486"
+RELEASE = RELEASES[-1]
 
 
 @contextmanager
