@@ -136,18 +136,3 @@ def test_deletion_takes_the_secret_along(workload: Kubernetes):
     eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
     eventually("the user is gone", lambda: "UserRemoved" in workload.kubectl("get", "events"), 60)
     workload.kubectl("delete", "kvcluster", "store", "--wait=false")
-
-
-@pytest.mark.nightly
-def test_the_same_without_tls_and_authentication(workload: Kubernetes, environment, timeline: Timeline):
-    """For comparison of the times."""
-    plain = Cluster(kubernetes=workload, name="plain")
-    command = ["kvctl", f"--endpoints={plain.endpoint}", "--dial-timeout=30s", "put", "a", "1"]
-    writer = restricted_pod("plain-writer", image=environment.node_image, command=command, node=None)
-    writer["spec"]["restartPolicy"] = "OnFailure"
-    with timeline.step("plain KVCluster, and a pod's first write"):
-        plain.create()
-        plain.wait_available(300)
-        workload.apply(writer)
-        eventually("the pod has written", lambda: "OK" in workload.kubectl("logs", "plain-writer"), 120)
-    workload.kubectl("delete", "kvcluster/plain", "pod/plain-writer", "--wait=false")
