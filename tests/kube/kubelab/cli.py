@@ -103,8 +103,7 @@ def down() -> None:
 
 def execute(command: list[str]) -> None:
     """Replace this process with ``command``, in the control plane's network namespace."""
-    path = f"{layout.BIN}:{os.environ['PATH']}"
-    environment = {**os.environ, "KUBECONFIG": str(layout.ADMIN_KUBECONFIG), "PATH": path}
+    environment = {**shell.environment(), "KUBECONFIG": str(layout.ADMIN_KUBECONFIG)}
     os.execvpe("nsenter", [*shell.inside(layout.CONTROL_NETNS), *command], environment)
 
 

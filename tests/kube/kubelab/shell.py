@@ -85,6 +85,11 @@ def inside(netns: str) -> list[str]:
     return ["nsenter", f"--net=/run/netns/{netns}"]
 
 
+def environment() -> dict[str, str]:
+    """The environment of the lab's programs. Go collects garbage less often, because CPU time is scarce."""
+    return {"GOGC": "300", **os.environ, "PATH": f"{layout.BIN}:{os.environ['PATH']}"}
+
+
 def start(
     name: str, *command: object, netns: str = layout.CONTROL_NETNS, env: Mapping[str, str] | None = None
 ) -> None:
@@ -96,7 +101,7 @@ def start(
             stdout=log,
             stderr=log,
             start_new_session=True,
-            env={**os.environ, "PATH": f"{layout.BIN}:{os.environ['PATH']}", **(env or {})},
+            env={**environment(), **(env or {})},
         )
     (layout.PIDS / f"{name}.pid").write_text(f"{child.pid} {_start_time(child.pid)}")
 

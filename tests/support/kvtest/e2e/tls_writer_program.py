@@ -35,5 +35,4 @@ class Connection(writer_program.Connection):
 
 if __name__ == "__main__":
     grpc.insecure_channel, writer_program.Connection = channel, Connection
-    writer_program.INTERVAL_S = 0.04
     writer_program.main()

@@ -46,7 +46,7 @@ class Writer:
         """Restart the measurement of the longest time without an acknowledged write."""
         self._ask("/progress?restart=1")
 
-    def assert_writes(self, *, more: int = 20, timeout_s: float = 90) -> None:
+    def assert_writes(self, *, more: int = 10, timeout_s: float = 90) -> None:
         """Wait until more writes are acknowledged."""
         path = f"/wait?more={more}&seconds={timeout_s}"
         eventually(f"{more} more acknowledged writes", lambda: self._ask(path)["done"], timeout_s)

@@ -25,7 +25,7 @@ import grpc
 from kvnode.pb import rpc_pb2
 
 PREFIX = "writer/"
-INTERVAL_S = 0.01
+INTERVAL_S = 0.04
 CALL_TIMEOUT_S = float(os.environ.get("CALL_TIMEOUT_S", "2"))
 GONE_S = 20
 """After such a pause the writer tries only once a second: its cluster may be gone, and tries cost CPU."""
