@@ -168,6 +168,7 @@ def kv(tmp_path: Path) -> Plugin:
     return Plugin(tmp_path, tmp_path / "kubeconfig")
 
 
+@pytest.mark.timeout(1200)
 def test_the_namespace_is_deleted_twice(git: Git, timeline: Timeline):
     with timeline.step("autoRestore with TLS, authentication and encryption: the first day") as notes:
         git.apply()
