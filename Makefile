@@ -158,8 +158,10 @@ bad-days: $(VENV)/.installed ## play random disasters on members, an archiver an
 	PYTHONPATH=node:tests/support $(BIN)/python -m kvtest.bad_days --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) \
 	  $(if $(FORMER),--former $(FORMER)) $(if $(STORY),--story '$(STORY)')
 
+# Nightly tests replace the operator, so they run in one process.
+E2E_JOBS ?= $(if $(filter not,$(MARKS)),3,0)
 e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that this starts (needs root, Go), or on the one in KUBECONFIG
-	tests/e2e/run -m '$(MARKS)'
+	tests/e2e/run -m '$(MARKS)' --numprocesses $(E2E_JOBS) --dist loadgroup
 
 fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernetes like that of `make e2e`
 	E2E_TESTS=tests/e2e/fire tests/e2e/run

@@ -1,32 +1,40 @@
 """End-to-end tests with the released operator, the cluster ``demo``, and a process that writes all the time.
 
-All tests share ``demo``. When one fails, the rest of its file is skipped, because ``demo`` may be in a bad
-state. ``tests/e2e/run`` prepares the cluster and the environment.
+The tests of a process share a namespace and ``demo``. When one fails, the rest of its file is skipped,
+because ``demo`` may be in a bad state. ``tests/e2e/run`` prepares the cluster and the environment.
+
+The tests mostly wait, so `make e2e` runs three processes, which share the operator. A test that disturbs the
+operator, a node or the API server must be marked ``alone``.
 """
 
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 import pytest
 from kvtest.e2e.cluster import TOOLS_POD, Cluster
 from kvtest.e2e.diagnostics import describe
 from kvtest.e2e.faults import Faults
-from kvtest.e2e.kubernetes import CommandFailedError, JsonObject, Kubernetes
+from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.release import Release
 from kvtest.e2e.s3 import running_s3
+from kvtest.e2e.sharing import Sharing
 from kvtest.e2e.store import Store
-from kvtest.e2e.timeline import Timeline
+from kvtest.e2e.timeline import Step, Timeline
 from kvtest.e2e.writer import Writer, start_writer
+from xdist.workermanage import WorkerController
 
 OPERATOR = Kubernetes(namespace="kvcluster-system")
-WORKLOAD = Kubernetes(namespace="e2e")
+WORKLOAD = Kubernetes(namespace=f"e2e-{os.environ.get('PYTEST_XDIST_WORKER', 'main')}")
+GROUPS = ("test_[34]_*", "test_[789]_*", "*")
+"""The files that one process runs in their order. A file belongs to the first pattern that matches."""
 STEP_TIMEOUT_S = 600
 SAFE_NODE = "node-1"
 """In the lab, the node of the writer and of etcdctl. The tests do not stop it."""
 
+_SHARING = pytest.StashKey[Sharing]()
 _TIMELINE = Timeline()
 _failed_files: dict[Path, str] = {}
 
@@ -47,9 +55,36 @@ class Environment:
         return SAFE_NODE if self.lab else None
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "alone: waits until the other processes have run their tests")
+
+
+@pytest.hookimpl(tryfirst=True)  # before xdist reads the groups
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         item.add_marker(pytest.mark.timeout(STEP_TIMEOUT_S))
+        group = next(number for number, pattern in enumerate(GROUPS) if item.path.match(pattern))
+        item.add_marker(pytest.mark.xdist_group(str(group)))
+    if folder := os.environ.get("E2E_RUN_DIR"):
+        config.stash[_SHARING] = Sharing(Path(folder))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # before the test's time limit begins
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    if item.get_closest_marker("alone") and item.path not in _failed_files and _SHARING in item.config.stash:
+        item.config.stash[_SHARING].wait_until_alone()
+    return (yield)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    if _SHARING in session.config.stash:
+        session.config.stash[_SHARING].leave()
+    if hasattr(session.config, "workeroutput"):
+        session.config.workeroutput["steps"] = [asdict(step) for step in _TIMELINE.steps]
+
+
+def pytest_testnodedown(node: WorkerController) -> None:
+    _TIMELINE.steps += [Step(**step) for step in getattr(node, "workeroutput", {}).pop("steps", ())]
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -81,7 +116,7 @@ def timeline() -> Timeline:
 
 @pytest.fixture(scope="session")
 def environment() -> Environment:
-    names = ("E2E_NODE_IMAGE", "E2E_OPERATOR_IMAGE", "E2E_TOOLS_IMAGE")
+    names = ("E2E_NODE_IMAGE", "E2E_OPERATOR_IMAGE", "E2E_TOOLS_IMAGE", "E2E_RUN_DIR")
     missing = [name for name in names if name not in os.environ]
     if missing:
         pytest.fail(f"{', '.join(missing)} not set; start the tests with tests/e2e/run")
@@ -109,16 +144,21 @@ def tools_image(environment: Environment) -> str:
 
 
 @pytest.fixture(scope="session")
-def release(environment: Environment, timeline: Timeline) -> Release:
+def release(environment: Environment, timeline: Timeline, pytestconfig: pytest.Config) -> Release:
     """Remove the remains of earlier runs and install the operator with helm."""
     release = Release(
         kubernetes=OPERATOR, operator_image=environment.operator_image, node_image=environment.node_image
     )
-    _remove_leftovers(release)
-    for kubernetes in (OPERATOR, WORKLOAD):
-        _create_namespace(kubernetes.namespace)
-    with timeline.step("helm install, two operators ready"):
-        release.install()
+
+    def install() -> None:
+        release.uninstall()
+        _create_namespace(OPERATOR.namespace)
+        with timeline.step("helm install, two operators ready"):
+            release.install()
+
+    pytestconfig.stash[_SHARING].once(install)
+    WORKLOAD.kubectl("delete", "namespace", WORKLOAD.namespace, "--ignore-not-found", timeout_s=200)
+    _create_namespace(WORKLOAD.namespace)
     return release
 
 
@@ -134,9 +174,9 @@ def demo(release: Release, environment: Environment, timeline: Timeline) -> Clus
     cluster = Cluster(kubernetes=WORKLOAD, name="demo")
     with timeline.step("KVCluster demo, 3 replicas, Available"):
         cluster.create(replicas=3, storage={"size": "1Gi"})
-        cluster.wait_available(60)
+        cluster.wait_available(180)
     with timeline.step("... and all 3 members voting"):
-        cluster.wait_settled(3, 90)
+        cluster.wait_settled(3, 180)
     return cluster
 
 
@@ -202,15 +242,4 @@ def _create_namespace(name: str) -> None:
             "metadata": {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}},
         }
     )
-
-
-def _remove_leftovers(release: Release) -> None:
-    """Remove the remains of an earlier run."""
-    try:
-        WORKLOAD.kubectl("delete", "kvcluster,kvsnapshot", "--all", "--timeout=60s", timeout_s=70)
-    except CommandFailedError:
-        pass  # the kinds do not exist, or no operator completes the deletion
-    WORKLOAD.kubectl(
-        "delete", "namespace", WORKLOAD.namespace, "--ignore-not-found", "--timeout=90s", timeout_s=100
-    )
-    release.uninstall()
+    eventually("pods can be made", lambda: Kubernetes(namespace=name).find("serviceaccount", "default"), 60)

@@ -184,6 +184,7 @@ def test_a_stateful_set_that_was_scaled_by_hand_is_restored(
 
 
 @pytest.mark.nightly
+@pytest.mark.alone
 def test_the_cluster_serves_while_a_node_is_down(
     demo: Cluster, writer: Writer, faults: Faults, safe_node: str, checked: None, timeline: Timeline
 ):
@@ -207,6 +208,7 @@ def test_the_cluster_serves_while_a_node_is_down(
     assert demo.member_ids() == members, "members must keep their IDs when their node was down"
 
 
+@pytest.mark.alone
 def test_a_scale_out_completes_after_its_operators_were_killed(
     demo: Cluster, release: Release, writer: Writer, checked: None, timeline: Timeline
 ):

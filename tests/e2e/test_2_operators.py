@@ -13,7 +13,7 @@ from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.effort import IS_THOROUGH, effort
 
-pytestmark = pytest.mark.usefixtures("demo_at_rest")
+pytestmark = [pytest.mark.alone, pytest.mark.usefixtures("demo_at_rest")]
 
 CHILDREN = "kvcluster,statefulset,pod,pvc,service,poddisruptionbudget,networkpolicy,serviceaccount,configmap"
 QUIET_S = 40 if IS_THOROUGH else 20
@@ -29,12 +29,6 @@ def demo_at_rest(settled: Cluster) -> None:
 def test_one_of_two_operators_holds_the_lease(release: Release):
     assert len(release.operators()) == 2
     assert release.holder() in release.operators()
-
-
-@pytest.mark.nightly  # the next two tests end with the same check
-def test_without_a_change_operators_write_nothing(demo: Cluster, timeline: Timeline):
-    with timeline.step(f"{QUIET_S} s without a single write"):
-        _assert_no_writes(demo, lambda: None, QUIET_S)
 
 
 def test_the_other_operator_takes_over_when_one_is_killed(

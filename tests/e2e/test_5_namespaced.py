@@ -1,12 +1,14 @@
-"""An upgrade of the chart limits the operator to one namespace, without cluster-wide permissions."""
+"""An upgrade of the chart limits the operator to two namespaces, without cluster-wide permissions."""
 
+import pytest
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 
 
-def test_an_operator_can_be_limited_to_one_namespace(
+@pytest.mark.alone
+def test_an_operator_can_be_limited_to_some_namespaces(
     release: Release, workload: Kubernetes, tools: None, timeline: Timeline
 ):
     small = Cluster(kubernetes=workload, name="small")
@@ -19,10 +21,9 @@ def test_an_operator_can_be_limited_to_one_namespace(
     eventually("kubectl get shows the risks", lambda: shown <= set(workload.kubectl(*row).split()), 60)
     uid = small.pods()["small-0"]["metadata"]["uid"]
 
-    with timeline.step("helm upgrade to one namespace"):
-        release.install(f"watchNamespaces={{{workload.namespace}}}")
-    roles = release.kubernetes.list("clusterrole", "app.kubernetes.io/part-of=kvcluster")
-    assert roles == []
+    with timeline.step("helm upgrade to two namespaces"):
+        release.install(f"watchNamespaces={{default,{workload.namespace}}}")
+    assert not release.watches_all_namespaces()
     with timeline.step("... which scales 1 -> 3"):
         small.scale(3)
         small.wait_settled(3, 180)

@@ -20,6 +20,8 @@ from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.witness import Witness
 from kvtest.effort import IS_THOROUGH, effort
 
+pytestmark = pytest.mark.alone
+
 OWN = Kubernetes(namespace="own-store")
 CONFIG_MAPS = "/api/v1/namespaces/own-store/configmaps"
 SECRETS = "/api/v1/namespaces/own-store/secrets"

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.nightly
 
 @pytest.fixture(scope="module")
 def main(release, bucket) -> Iterator[Cluster]:
-    release.install()  # an earlier test may have limited it to one namespace
+    release.widen()
     with own_namespace("e2e-access", bucket) as kubernetes:
         cluster = Cluster(kubernetes=kubernetes, name="main")
         cluster.create(replicas=1, **SECURED)
@@ -67,6 +67,30 @@ def test_a_user_that_was_deleted_meanwhile_loses_access(main, application, timel
         application.check(notes)
 
 
+def test_no_pod_accepts_a_deleted_user_before_the_operator_has_looked(main, application, timeline):
+    kubernetes, login = main.kubernetes, f"--user={create_user(main, 'direct')}"
+    pod = (f"--endpoints=https://{main.member_endpoint('main-0')}", "--cacert=/etc/kvcluster/client/ca.crt")
+    application.kvctl(*pod, login, "put", "/shop/allowed", "1")
+
+    def is_held() -> bool:
+        with pytest.raises(CommandFailedError) as refusal:
+            application.kvctl(*pod, login, "--command-timeout=5s", "put", "/shop/deleted", "1")
+        return "has not checked this user" in refusal.value.output
+
+    with timeline.step("a pod starts with a deleted KVUser, and the operator does nothing") as notes:
+        change(main, hibernated=True)
+        wait_for_reason(main, "Hibernated")
+        kubernetes.kubectl("delete", "kvuser", "direct")
+        change(main, paused=True)
+        eventually("it is paused", lambda: main.condition("Paused").get("status") == "True", 60)
+        kubernetes.kubectl("scale", "statefulset", "main", "--replicas=1")
+        eventually("the member holds the user back", is_held, 180)
+        change(main, paused=False, hibernated=False)
+        assert writes_until_refused(application, *pod, login) == 0
+        main.wait_settled(1, 120)
+        application.check(notes)
+
+
 def test_a_restore_brings_no_deleted_user_back(main, application, bucket, timeline):
     kubernetes, login = main.kubernetes, f"--user={create_user(main, 'former')}"
     change(main, backup={"target": {"s3": bucket}})
@@ -113,6 +137,7 @@ def test_a_running_client_gets_through_a_switch(main, application, timeline):
     assert application.check([])["watched"] >= found["written"]
 
 
+@pytest.mark.alone
 def test_the_namespace_can_be_deleted_without_the_operator(main, release, timeline):
     kubernetes = main.kubernetes
     release.uninstall()

@@ -76,14 +76,11 @@ def doomed(release: Release, workload: Kubernetes, bucket: JsonObject, replicas:
     other.kubectl("create", "namespace", other.namespace)
     server = S3Server(url=bucket["endpoint"], region=bucket["region"])
     other.apply(server.credentials(bucket["credentialsSecretName"]))
-    release.install(f"watchNamespaces={{{workload.namespace},{other.namespace}}}")
+    release.widen()
     yield other
     other.kubectl("delete", "namespace", other.namespace, "--ignore-not-found", "--wait=false")
     workload.kubectl("delete", f"kvcluster/{NAME}", "pod/kept-writer", "--ignore-not-found")
-    claims = ("delete", "pvc", "-l", f"kvcluster.dev/cluster={NAME}", "--ignore-not-found")
-    workload.kubectl(*claims, "--wait=false")
-    release.install(f"watchNamespaces={{{workload.namespace}}}")
-    workload.kubectl(*claims)
+    workload.kubectl("delete", "pvc", "-l", f"kvcluster.dev/cluster={NAME}", timeout_s=180)
 
 
 @pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.nightly)])

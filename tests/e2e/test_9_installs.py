@@ -13,7 +13,7 @@ from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.release import CHART, Release
 from release.charts import install_yaml
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 
 #: Deleting these would delete the clusters of the other tests.
 KEPT = ("Namespace", "CustomResourceDefinition")

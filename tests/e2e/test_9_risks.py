@@ -17,7 +17,7 @@ from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer, start_writer
 from kvtest.plugin import Plugin
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 
 ZONE = "topology.kubernetes.io/zone"
 STORAGE = {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}

@@ -12,7 +12,7 @@ from kvtest.e2e.release import LEASE, OPERATOR_SELECTOR, Release, build_image
 from kvtest.released.checkouts import RELEASES, unpack
 from kvtools.stores import Key
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 
 NAMESPACE = "e2e-upgraded"
 MEMBERS = ("main-0", "main-1", "main-2", "main-reader-0", "standby-0")

@@ -15,7 +15,7 @@ from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 from kvtest.e2e.writer import Writer
 
-pytestmark = pytest.mark.usefixtures("settled")
+pytestmark = [pytest.mark.alone, pytest.mark.usefixtures("settled")]
 
 SETTLE_TIMEOUT_S = 240
 API_SERVER_AWAY_S = 120
