@@ -235,18 +235,24 @@ async def test_many_watches(pod: Pod) -> None:
 
 @nightly
 async def test_many_slow_watchers(pod: Pod) -> None:
+    """They fill the budget, so the member may close any of their connections."""
     revision = await pod.fill(2000)
     clients = [pod.connect() for _ in range(10)]
     streams = [WatchStream(clients[number % 10]) for number in range(400)]
     for number, stream in enumerate(streams):
-        await stream.create(**ALL, prev_kv=number % 2 == 0, start_revision=2 + number % revision)
+        with suppress(grpc.RpcError, asyncio.InvalidStateError):
+            await stream.create(**ALL, prev_kv=number % 2 == 0, start_revision=2 + number % revision)
     last = await pod.fill(KEYS // 2)
     await pod.serves_others()
     for number in (0, 399):
-        seen: list[int] = []
+        stream, first, seen = streams[number], 2 + number % revision, []
         while last not in seen:
-            seen += sorted({event.kv.mod_revision for event in (await streams[number].next()).events})
-        assert seen == list(range(2 + number % revision, last + 1))
+            try:
+                seen += sorted({event.kv.mod_revision for event in (await stream.next()).events})
+            except grpc.RpcError:
+                assert stream is streams[number], "a client that reads must keep its connection"
+                stream = await pod.watch(start_revision=first + len(seen))
+        assert seen == list(range(first, last + 1))
     pod.report("400 watchers that don't read; two then read, and get all events")
 
 
