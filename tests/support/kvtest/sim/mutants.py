@@ -137,6 +137,15 @@ MUTANTS = (
         "            return\n"
         "    for db_key, record, size in readable():",
         "bad-disks",
+        # The time map reads the newest records too, and would stop the member.
+        also=(
+            (
+                "kvnode.apply.stamp_store:StampStore.__init__",
+                "self.chain = self._read_chain()",
+                "damaged = getattr(view, 'damaged', set()); hidden = set(damaged); damaged.clear(); "
+                "self.chain = self._read_chain(); damaged |= hidden",
+            ),
+        ),
     ),
     Mutant(
         "old-tail-stays",
