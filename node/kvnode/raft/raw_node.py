@@ -27,6 +27,7 @@ from kvnode.raft.types import (
     NO_MEMBER,
     ConfChange,
     ConfState,
+    Entry,
     HardState,
     Index,
     MemberId,
@@ -332,6 +333,10 @@ class RawNode:
     @property
     def last_index(self) -> Index:
         return self._state.log.last_index
+
+    def entries(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
+        """Return entries as ``Log.slice`` does, also those that are not stored yet."""
+        return self._state.log.slice(first, last, max_bytes)[0]
 
     @property
     def pending_snapshot(self) -> SnapshotMetadata | None:

@@ -40,12 +40,12 @@ _HARMLESS: Final = frozenset(
 
 
 def unapplied_entries(replica: Replica) -> Sequence[Entry] | None:
-    """Return them, or None if there are too many, or this member has not stored them all."""
+    """Return them, or None if there are too many.  The leader may not have stored the last ones yet."""
     first, stop = replica.applied_index + 1, replica.node.commit_index + 1
     if first >= stop:
         return ()
     try:
-        entries = replica.log.entries(first, min(stop, first + MOST_COMMANDS), MOST_BYTES)
+        entries = replica.node.entries(first, min(stop, first + MOST_COMMANDS) - 1, MOST_BYTES)
     except (CompactedError, UnavailableError):
         return None
     return entries if len(entries) == stop - first else None
