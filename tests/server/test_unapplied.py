@@ -7,7 +7,7 @@ from kvtest.raft.world import World
 
 
 def test_entries_count_that_only_the_followers_have_stored():
-    world = World(3)
+    world = World((1, 2, 3))
     world.elect(1)
     world[1].propose([b"x"])
     world.perform_ready(1)

@@ -142,8 +142,10 @@ MUTANTS = (
             (
                 "kvnode.apply.stamp_store:StampStore.__init__",
                 "self.chain = self._read_chain()",
-                "damaged = getattr(view, 'damaged', set()); hidden = set(damaged); damaged.clear(); "
-                "self.chain = self._read_chain(); damaged |= hidden",
+                (
+                    "damaged = getattr(view, 'damaged', set()); hidden = set(damaged); damaged.clear(); "
+                    "self.chain = self._read_chain(); damaged |= hidden"
+                ),
             ),
         ),
     ),
