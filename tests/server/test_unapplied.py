@@ -2,10 +2,12 @@
 
 from types import SimpleNamespace
 
+import pytest
 from kvnode.server.unapplied import unapplied_entries
 from kvtest.raft.world import World
 
 
+@pytest.mark.sources
 def test_entries_count_that_only_the_followers_have_stored():
     world = World((1, 2, 3))
     world.elect(1)
