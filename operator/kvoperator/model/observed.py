@@ -349,6 +349,10 @@ class Observed:
         return next((claim for claim in self.claims if claim.ordinal == ordinal), None)
 
     @property
+    def is_fenced(self) -> bool:
+        return any(one.is_fenced for one in self.statuses.values())
+
+    @property
     def last_restore(self) -> Progress | None:
         """The last restore in place, as the first volume records it."""
         claim = self.claim(0)

@@ -365,7 +365,7 @@ def _degraded(context: Context, decision: Decision, *, is_late: bool) -> Conditi
         return condition(
             ConditionType.DEGRADED, True, decision.reason, decision.message, generation=generation
         )
-    if any(status.is_fenced for status in observed.statuses.values()):
+    if observed.is_fenced:
         message = (
             "writes are refused, because a standby has taken over or is doing so. Reads get old data. "
             "`kvctl migrate status` names the standby"

@@ -45,7 +45,7 @@ def refusal(context: Context, text: str) -> str:
         "the cluster has no spec.backup": spec.backup is None,
         "the cluster has spec.follow": spec.follow is not None,
         "the cluster is paused or hibernated": spec.is_paused or spec.is_hibernated,
-        "a standby has taken over": any(one.is_fenced for one in observed.statuses.values()),
+        "a standby has taken over": observed.is_fenced,
         "members of version 0.1.0 must be upgraded first": any(
             is_first_version(one.image) for one in observed.pods
         ),

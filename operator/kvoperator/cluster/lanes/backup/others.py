@@ -43,7 +43,7 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
 def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """Only a warning: a person must choose which side's writes count."""
     observed, kind = context.observed, ArchiveCondition.SOLE_WRITER
-    if context.spec.is_hibernated or any(one.is_fenced for one in observed.statuses.values()):
+    if context.spec.is_hibernated or observed.is_fenced:
         return ()
     report = report or ArchiverReport()
     before = tuple(one for one in observed.status.conditions if one.type == kind)

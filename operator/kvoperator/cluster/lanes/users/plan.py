@@ -108,7 +108,7 @@ def _admit(
 ) -> tuple[Change[Action], ...]:
     awaited = awaited_roles(context.observed)
     missing = sorted(awaited.difference(roles))
-    if not missing or _is_fenced(context):  # a fenced cluster accepts no new role
+    if not missing or context.observed.is_fenced:  # a fenced cluster accepts no new role
         return ()
     former = sorted(one for one in roles if one.startswith(AWAITED_ROLE_PREFIX) and one not in awaited)
     action = AdmitUsers(accounts, (*map(auth.DeleteRole, former), *map(auth.AddRole, missing)))
@@ -122,14 +122,10 @@ def _admit(
     )
 
 
-def _is_fenced(context: Context) -> bool:
-    return any(one.is_fenced for one in context.observed.statuses.values())
-
-
 def _time_to_move_s(context: Context) -> float:
     """How much longer the users that have moved may log in. Only a fence keeps them from writing."""
     observed = context.observed
-    if awaits_users(observed) or not _is_fenced(context):
+    if awaits_users(observed) or not observed.is_fenced:
         return 0
     for one in observed.status.conditions:
         if (one.type, one.status) == (UsersCondition.MATCH, "False"):
