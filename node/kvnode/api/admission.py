@@ -56,7 +56,7 @@ class Admission:
         self._memory_us = size_bytes // 4 // WRITTEN_BYTES_PER_US
         self.writes = Window(soon, min(LEAST_US, self._memory_us), MOST_WAITING, size_bytes, RESERVE_US)
         self.reads = Window(soon, LEAST_US, 2 * MOST_WAITING, 0, RESERVE_US)
-        #: These need no quorum, so they must not wait behind reads that do.
+        #: Serializable reads work without a quorum, so they must not wait behind linearizable ones.
         self.serializable_reads = Window(soon, TURN_READS_US, 2 * MOST_WAITING, 0, RESERVE_US)
         self._answered: list[Ticket] = []
         self.copies = Window(soon, MOST_COPIES * COPY_US, MOST_WAITING, size_bytes)

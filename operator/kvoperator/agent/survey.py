@@ -1,4 +1,4 @@
-"""The archiver's look at the rest of the target: archives that were left behind, and rival clusters."""
+"""Searches the backup target for abandoned archives, and for clusters that have replaced this one."""
 
 import asyncio
 import time
