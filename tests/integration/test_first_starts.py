@@ -39,16 +39,13 @@ def test_a_member_killed_at_any_moment_of_its_first_start_starts_again(cluster: 
     assert run_kvctl(trio.endpoints, "put", "k", "v").code == 0
 
 
-def test_a_member_that_waits_for_the_others_can_be_stopped(
-    cluster: MakeCluster,
-) -> None:
+@pytest.mark.parametrize("sign", ["starting kvnode", "creating cluster"])
+def test_a_member_that_waits_for_the_others_can_be_stopped(cluster: MakeCluster, sign: str) -> None:
     trio = cluster(3, is_started=False)
     lonely = trio[0]
-    for sign in ("starting kvnode", "creating cluster"):
-        lonely.start()
-        wait_until(lambda sign=sign: sign in lonely.log_text, what=f"{lonely.name} says: {sign}")
-        assert lonely.terminate() == 0
-        lonely.log_path.write_text("")
+    lonely.start()
+    wait_until(lambda: sign in lonely.log_text, what=f"{lonely.name} says: {sign}")
+    assert lonely.terminate() == 0
     trio.start()
 
 
