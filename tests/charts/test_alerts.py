@@ -149,6 +149,7 @@ FAULTS = {
     "KVClusterBackupMissing": operator("cluster_backup_next_seconds", "-3601"),
     "KVClusterBackupLagging": operator("cluster_backup_lag_seconds", "301+60x70"),
     "KVClusterStandbyLagging": members("kvnode_follow_lag_seconds", "31+60x70"),
+    "KVClusterSuperseded": condition("SoleWriter", "False", "1"),
     "KVClusterMetricsMissing": first("up", "0"),
     "KVOperatorDown": operator("is_leader", None, ""),
     "KVOperatorFailing": operator("reconcile_passes_total", "0+6x70", 'outcome="bug"'),
@@ -256,6 +257,9 @@ async def cases_of_the_operator() -> dict[str, Case]:
     cases["the bucket never worked"] = Case(
         reported(world), "KVClusterBackupFailing KVClusterBackupMissing", 65
     )
+    world.archiver.overrides = {"standbys": ["elsewhere/standby"]}
+    await turns(world, 2)
+    cases["a standby was promoted by force"] = Case(reported(world), "KVClusterSuperseded", 65)
     world.archiver.overrides = {}
     await turns(world, 2)
     world.archiver.is_reachable = False

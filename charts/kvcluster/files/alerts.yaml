@@ -259,6 +259,14 @@ groups:
         annotations:
           summary: A cluster is behind the source that it follows.
           description: "{{ $labels.namespace }}/{{ $labels.kvcluster }} may lack its source's writes of the last {{ $value | humanizeDuration }}."
+      # Such a cluster stays Ready, so no other alert fires.
+      - alert: KVClusterSuperseded
+        expr: max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="SoleWriter", status="False"}[2m])) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Writes may go to two clusters.
+          description: "Another cluster has taken the place of {{ $labels.namespace }}/{{ $labels.kvcluster }}, which still takes writes."
 
   - name: kvcluster.monitoring
     rules:
