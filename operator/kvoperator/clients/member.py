@@ -85,6 +85,7 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         is_linearizable=False,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
         is_fenced=any(ReasonCode.SWITCHED.numbers_in(error) is not None for error in answer.errors),
+        has_corrupt_alarm=any("memberID:0 alarm:CORRUPT" in error for error in answer.errors),
     )
 
 

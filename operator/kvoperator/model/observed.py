@@ -267,6 +267,8 @@ class MemberStatus:
     """The NOSPACE alarm is on, so all members refuse writes."""
     is_fenced: bool = False
     """A standby has taken over, so all members refuse writes."""
+    has_corrupt_alarm: bool = False
+    """A CORRUPT alarm names no member, so all refuse writes. Below feature level 2, a switch raises one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,12 +9,15 @@ from kvtest.operator.mistakes import settled, the_cluster, turns
 from kvtest.operator.world import NAMESPACE
 
 
-@pytest.mark.parametrize(("is_fenced", "reason"), [(True, None), (False, "Superseded")])
+@pytest.mark.parametrize(
+    ("status", "reason"),
+    [({"is_fenced": True}, None), ({"has_corrupt_alarm": True}, None), ({}, "Superseded")],
+)
 async def test_a_restart_of_the_source_neither_raises_nor_ends_the_warning(
-    monkeypatch: pytest.MonkeyPatch, is_fenced: bool, reason: str | None
+    monkeypatch: pytest.MonkeyPatch, status: dict[str, bool], reason: str | None
 ) -> None:
     world = await settled(1)
-    monkeypatch.setattr("kvtest.operator.world.MemberStatus", partial(MemberStatus, is_fenced=is_fenced))
+    monkeypatch.setattr("kvtest.operator.world.MemberStatus", partial(MemberStatus, **status))
     metadata = {"name": "standby", "namespace": "elsewhere"}
     standby = world.kube.put(CLUSTERS, {**the_cluster(world), "metadata": metadata})
     follow = {"phase": "Promoted", "sourceClusterID": f"{world.cluster.id:x}"}

@@ -10,6 +10,8 @@ from kvoperator.errors import MemberRefusedError
 from kvoperator.model.follow import FollowReport, Stage
 from kvtest.following import eventually, following
 from kvtest.processes import ClusterProcesses
+from kvtest.released.checkouts import released_kvnode
+from kvtools.migrate.fence import Fence
 
 
 @pytest.mark.slow
@@ -59,3 +61,16 @@ async def test_a_switch_is_asked_for_withdrawn_and_made(tmp_path: Path) -> None:
                 return any(status.is_fenced for status in seen.statuses.values())
 
             await eventually(is_fenced, "the operator sees the source's fence")
+
+
+@pytest.mark.slow
+async def test_the_fence_of_version_0_2_is_seen_as_an_alarm(tmp_path: Path) -> None:
+    async def has_alarm() -> bool:
+        seen = await MemberClient().observe({0: old.endpoints[0]})
+        return any(status.has_corrupt_alarm for status in seen.statuses.values())
+
+    with ClusterProcesses(tmp_path, command=released_kvnode("2184b70", tmp_path)) as old:
+        async with Client(old.endpoints, timeout_s=60) as source:
+            assert not await has_alarm()
+            await Fence(source, 7).put_up("standby")
+            await eventually(has_alarm, "the operator sees the source's alarm")

@@ -43,7 +43,8 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
 def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """Only a warning: a person must choose which side's writes count."""
     observed, kind = context.observed, ArchiveCondition.SOLE_WRITER
-    if context.spec.is_hibernated or observed.is_fenced:
+    has_alarm = any(one.has_corrupt_alarm for one in observed.statuses.values())
+    if context.spec.is_hibernated or observed.is_fenced or has_alarm:  # it takes no writes
         return ()
     report = report or ArchiverReport()
     before = tuple(one for one in observed.status.conditions if one.type == kind)
