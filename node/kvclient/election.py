@@ -51,19 +51,20 @@ class Election(Tenure):
         if timeout_s is not None:
             check_seconds("timeout_s", timeout_s)
         wanted = as_value(value)
-        place = self._place = await join(client, self._name, await self._session.granted_id(), wanted)
-        try:
-            if place.value != wanted:
-                await self.proclaim(wanted)
-            if not place.is_first:
-                await self._wait_to_lead(place, timeout_s)
-        except BaseException as error:
-            self._place = None
-            with contextlib.suppress(KvClientError):
-                await self._leave(place)
-            if isinstance(error, TimeoutError):
-                return False
-            raise
+        async with self._attempt():
+            place = self._place = await join(client, self._name, await self._session.granted_id(), wanted)
+            try:
+                if place.value != wanted:
+                    await self.proclaim(wanted)
+                if not place.is_first:
+                    await self._wait_to_lead(place, timeout_s)
+            except BaseException as error:
+                self._place = None
+                with contextlib.suppress(KvClientError):
+                    await self._leave(place)
+                if isinstance(error, TimeoutError):
+                    return False
+                raise
         self._begin(place)
         return True
 

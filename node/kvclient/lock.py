@@ -66,10 +66,11 @@ class Mutex(Tenure):
             LockHeldError: Another session has it.
         """
         client = self._session.client
-        place = await join(client, self._name, await self._session.granted_id(), b"")
-        if not place.is_first:
-            await leave(client, place)
-            raise LockHeldError("the lock is held by another session")
+        async with self._attempt():
+            place = await join(client, self._name, await self._session.granted_id(), b"")
+            if not place.is_first:
+                await leave(client, place)
+                raise LockHeldError("the lock is held by another session")
         self._place = place
         self._begin(place)
 
@@ -85,21 +86,22 @@ class Mutex(Tenure):
         else:
             check_seconds("timeout_s", timeout_s)
         client = self._session.client
-        place = await join(client, self._name, await self._session.granted_id(), b"")
-        if not place.is_first:
-            try:
-                async with asyncio.timeout(timeout_s):
-                    header = await wait_to_be_first(client, self._name, place)
-                # After an outage, the cluster extends even a lease that its session has given up.
-                if header is None or self._session.is_lost:
-                    raise LockLostError("the session ended while it waited for the lock")
-            except BaseException as error:
-                with contextlib.suppress(KvClientError):
-                    await leave(client, place)
-                if isinstance(error, TimeoutError):
-                    raise self._timed_out() from None
-                raise
-            place = Place(place.key, place.create_revision, header, True, b"")
+        async with self._attempt():
+            place = await join(client, self._name, await self._session.granted_id(), b"")
+            if not place.is_first:
+                try:
+                    async with asyncio.timeout(timeout_s):
+                        header = await wait_to_be_first(client, self._name, place)
+                    # After an outage, the cluster extends even a lease that its session has given up.
+                    if header is None or self._session.is_lost:
+                        raise LockLostError("the session ended while it waited for the lock")
+                except BaseException as error:
+                    with contextlib.suppress(KvClientError):
+                        await leave(client, place)
+                    if isinstance(error, TimeoutError):
+                        raise self._timed_out() from None
+                    raise
+                place = Place(place.key, place.create_revision, header, True, b"")
         self._place = place
         self._begin(place)
 

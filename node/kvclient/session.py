@@ -36,6 +36,8 @@ class Session(LeaseKeeper):
         self._is_revoked = False
         self._starting = asyncio.Lock()
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        #: By name, the tasks that try to get a lock or to be elected, with their `cancelling()` at the start.
+        self._attempts: dict[bytes, dict[asyncio.Task[object], int]] = {}
 
     async def start(self) -> None:
         """Get a lease and begin to renew it, unless the session has started already."""

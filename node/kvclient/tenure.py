@@ -2,8 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeAlias
 
 from kvnode.pb import rpc_pb2
@@ -25,6 +25,7 @@ OnLost: TypeAlias = Callable[[], object]
 
 # Most locks are released sooner, and then cost no watch.  This is also the pause between two watches.
 _WATCH_AFTER_S: Final = 0.25
+_CLEANUP_POLL_S: Final = 0.01
 _GONE: Final = "its lease has ended, or its key was deleted"
 
 
@@ -67,6 +68,23 @@ class Tenure:
         if not is_there and place is self._held:
             self._lose()
         return is_there
+
+    @asynccontextmanager
+    async def _attempt(self) -> AsyncIterator[None]:
+        """Wait for the session's cancelled attempts, which delete the key that this one would use."""
+        attempts, name = self._session._attempts, self._name
+        # Polled, because a timeout inside an attempt takes its cancellation back, and that attempt goes on.
+        while any(other.cancelling() > count for other, count in attempts.get(name, {}).items()):
+            await asyncio.sleep(_CLEANUP_POLL_S)
+        task = asyncio.current_task()
+        assert task is not None
+        attempts.setdefault(name, {})[task] = task.cancelling()
+        try:
+            yield
+        finally:
+            del attempts[name][task]
+            if not attempts[name]:
+                del attempts[name]
 
     def _begin(self, place: Place, *, was_lost: bool = False) -> None:
         self._stop_guarding()

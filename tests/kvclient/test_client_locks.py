@@ -4,6 +4,7 @@ import asyncio
 import gc
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 
 import pytest
@@ -192,6 +193,43 @@ async def test_a_release_that_arrives_late_spares_the_next_holding(
     await mutex.lock()
     await client.txn(*delayed[0])
     assert (await client.txn([mutex.held_condition])).succeeded
+
+
+@pytest.mark.parametrize("method", ["lock", "try_lock", "campaign"])
+async def test_a_retry_right_after_a_cancellation_keeps_its_key(
+    client: Client, session: Session, space: str, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    tenure = (Election if method == "campaign" else Mutex)(session, space)
+    acquire = partial(tenure.campaign, "v") if method == "campaign" else getattr(tenure, method)
+    txn, is_written, may_answer = client.txn, asyncio.Event(), asyncio.Event()
+
+    async def answer_late(*request):
+        response = await txn(*request)
+        is_written.set()
+        await may_answer.wait()
+        return response
+
+    monkeypatch.setattr(client, "txn", answer_late)
+    first = asyncio.create_task(acquire())
+    await is_written.wait()
+    first.cancel()
+    may_answer.set()
+    await acquire()
+    await asyncio.wait([first])
+    assert await tenure.owned()
+
+
+async def test_a_waiting_task_does_not_hold_up_the_others_of_its_session(
+    client: Client, session: Session, other: Session, space: str
+) -> None:
+    await Mutex(other, space).lock()
+    waiting = asyncio.create_task(Mutex(session, space).lock())
+    await until_queue_is(client, space, 2)
+    with pytest.raises(LockHeldError):
+        await Mutex(session, space).try_lock()
+    waiting.cancel()
+    await asyncio.gather(waiting, return_exceptions=True)
+    assert not session._attempts
 
 
 async def test_a_cancelled_release_that_fails_logs_nothing(
