@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from kvnode.storage.directories import sync_directory
+
 from kvtools.stores.base import PIECE_BYTES, Entry, Store
 from kvtools.stores.errors import DeniedError, MissingError, StoreError
 
@@ -43,7 +45,7 @@ class Folder(Store):
                 file.flush()
                 os.fsync(file.fileno())
                 part.replace(path)
-                _sync(path.parent)
+                sync_directory(path.parent)
         finally:
             with suppress(OSError):
                 part.unlink()
@@ -100,15 +102,7 @@ def _make(folder: Path) -> None:
     if not folder.exists():
         _make(folder.parent)
         folder.mkdir(exist_ok=True)
-        _sync(folder.parent)
-
-
-def _sync(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_directory(folder.parent)
 
 
 @contextmanager
