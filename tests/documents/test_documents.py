@@ -145,7 +145,7 @@ def test_the_commands_of_a_document_work(
         for number, block in enumerate(commands):
             text = re.sub(r"127\.0\.0\.1:(\d+)", lambda found: f"127.0.0.1:{ports[found[1]]}", block.text)
             text = text.replace("/tmp/", f"{tmp_path}/")
-            if re.match(r"\.venv/bin/(kvnode|kvctl .*watch|kvctl ui)", text):
+            if re.match(r"\.venv/bin/(kvnode|kvctl .*watch)", text):
                 # This command keeps running, so the next ones run in another terminal.
                 terminals.enter_context(terminal(checkout, output, *bash, "-c", text))
             else:
@@ -161,9 +161,9 @@ def test_the_commands_of_a_document_work(
                     timeout_s=240,  # a block may start a dozen programs
                 )
                 assert done.exists(), f"{block}: {output.read_text()}"
-            if "bin/kvnode" in text or "kvctl ui" in text:
+            if "bin/kvnode" in text:
                 # A reader would take longer to type the next command.
-                listening = re.findall(r"--listen(?:-client-urls http://| )(\S+)", text) or [client[7:]]
+                listening = re.findall(r"--listen-client-urls http://(\S+)", text) or [client[7:]]
                 wait_until(lambda listening=listening: all(map(answers, listening)), what=f"{block} listens")
 
 
