@@ -10,6 +10,7 @@ import compileall
 import hashlib
 import json
 import os
+import shlex
 import shutil
 import sys
 import sysconfig
@@ -56,7 +57,8 @@ transport/connection transport/frames transport/link transport/listener transpor
 
 def extensions() -> list:
     headers = Path(sysconfig.get_path("include"), "Python.h")
-    if shutil.which(os.environ.get("CC", "cc")) is None or not headers.exists():
+    compiler = shlex.split(os.environ.get("CC") or "cc")[0]  # it may be `ccache gcc`
+    if shutil.which(compiler) is None or not headers.exists():
         needed = "a C compiler and Python's headers (on Debian and Ubuntu: apt-get install gcc python3-dev)"
         print(f"kvnode stays pure Python, which is slower: compiling needs {needed}", file=sys.stderr)
         return []
@@ -125,6 +127,20 @@ def inputs() -> dict:
     return {"sources": hashes, "stamps": stamps, "settings": settings}
 
 
+def write_json(path: Path, content: dict) -> None:
+    """Replace the file in one step, because a starting member may be reading it."""
+    partial = path.with_suffix(f".{os.getpid()}")
+    partial.write_text(json.dumps(content))
+    partial.replace(path)
+
+
+def remove_earlier_builds() -> None:
+    """setuptools packs all that an earlier `pip install .` has left: deleted modules and old machine code."""
+    for pattern in ("lib", "lib.*", "bdist.*"):
+        for folder in Path("build").glob(pattern):
+            shutil.rmtree(folder)
+
+
 class BuildExtensions(build_ext):
     """Builds all extensions, or none if one of them fails."""
 
@@ -169,7 +185,7 @@ class Compile(Command):
         if listed.exists():
             known = json.loads(listed.read_text())
             if all(known.get(part) == current[part] for part in ("sources", "settings")):
-                listed.write_text(json.dumps(known | current))
+                write_json(listed, known | current)
                 return
         print("Compiling the busiest modules of kvnode; this takes two minutes or more", file=sys.stderr)
         shutil.rmtree(target, ignore_errors=True)
@@ -182,11 +198,14 @@ class Compile(Command):
                 extension.name: os.path.relpath(build.get_ext_fullpath(extension.name), target)
                 for extension in build.extensions
             }
-            listed.write_text(json.dumps(current | {"files": files}))
+            write_json(listed, current | {"files": files})
 
 
 if __name__ == "__main__":
+    builds_wheel = "bdist_wheel" in sys.argv
+    if builds_wheel:
+        remove_earlier_builds()
     setup(
-        ext_modules=extensions() if "bdist_wheel" in sys.argv else [],
+        ext_modules=extensions() if builds_wheel else [],
         cmdclass={"build_ext": BuildExtensions, "compile": Compile},
     )

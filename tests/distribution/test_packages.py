@@ -1,6 +1,7 @@
-"""The wheel holds all that the checkout has."""
+"""The wheel holds all that the checkout has, and nothing else."""
 
 import sys
+import sysconfig
 import zipfile
 from pathlib import Path
 
@@ -22,9 +23,12 @@ def test_the_wheel_has_every_module_and_static_file(tmp_path: Path) -> None:
         for file in (sources / package).rglob("*")
         if file.is_file() and file.suffix != ".md"
     }
+    for earlier in ("lib", f"bdist.{sysconfig.get_platform()}/wheel"):
+        (sources / "build" / earlier / "kvnode").mkdir(parents=True)
+        (sources / "build" / earlier / "kvnode/deleted_since.py").touch()
     offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir")
     run(sys.executable, "-m", "pip", "wheel", *offline, "--wheel-dir", tmp_path, sources, **NO_COMPILER)
     (wheel,) = tmp_path.glob("kvcluster-*-py3-none-any.whl")
     with zipfile.ZipFile(wheel) as opened:
         assert "kvnode/py.typed" in expected
-        assert expected - set(opened.namelist()) == set()
+        assert {name for name in opened.namelist() if ".dist-info/" not in name} == expected
