@@ -6,7 +6,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from release import charts, images, plugin, records, registry, wheels
+from release import charts, images, plugin, records, registry, sources, wheels
 from release.settings import ARCHITECTURES, PYTHONS, Release
 from release.tools import ROOT, ReleaseError, install_programs
 
@@ -33,9 +33,12 @@ def build(release: Release, parts: list[str]) -> None:
     if tag and tag != f"v{release.version}":
         raise ReleaseError(f"the tag is {tag}, but kvnode.__version__ is {release.version}")
     release.dist.mkdir(parents=True, exist_ok=True)
+    if parts and any(file.name != records.CHECKSUMS for file in release.files()):
+        sources.check_stamp(release.dist)
     for file in release.dist.iterdir():
         if file.is_file() and (not parts or file.name == records.CHECKSUMS):
             file.unlink()
+    sources.write_stamp(release.dist)
     failures = []
     for part, step in PARTS.items():
         if part in parts or not parts:
@@ -45,8 +48,9 @@ def build(release: Release, parts: list[str]) -> None:
             except ReleaseError as error:
                 print(f"kvcluster: {error}", file=sys.stderr)
                 failures.append(part)
+    sources.check_stamp(release.dist)  # they may have been edited meanwhile
     records.write_checksums(release)
-    for file in sorted(release.dist.iterdir()):
+    for file in release.files():
         print(f"{file.stat().st_size / 1e6:7.2f} MB  {file.name}", flush=True)
     if failures:
         raise ReleaseError(f"the release is not complete; these parts failed: {' '.join(failures)}")
@@ -73,12 +77,14 @@ def main(arguments: list[str] | None = None, dist: Path = ROOT / "dist") -> None
             if command == "build":
                 build(release, list(words("PARTS")))
             elif command == "publish":
-                for reference in registry.publish(release):
+                for reference in registry.publish(release, overwrite=words("OVERWRITE") == ("1",)):
                     print(reference)
             else:
                 install_programs()
     except ReleaseError as error:
         sys.exit(f"kvcluster: {error}")
+    except KeyboardInterrupt:
+        sys.exit("kvcluster: interrupted")
 
 
 if __name__ == "__main__":

@@ -9,8 +9,9 @@ from typing import Any
 
 import yaml
 
+from release import sources
 from release.settings import IMAGES, Release
-from release.tools import ROOT, ReleaseError, emptied, program, run
+from release.tools import ROOT, ReleaseError, emptied, program, run, writing
 
 NAMESPACE = "kvcluster-system"
 _OWN_REPOSITORY = re.compile(rf"^( +repository: )({'|'.join(IMAGES.values())})\b", re.M)
@@ -26,26 +27,33 @@ def chart_names() -> list[str]:
 
 
 def build_charts(release: Release) -> None:
+    # `make publish` reads the charts' registry from this file, so it must not outlast any of them.
+    install = release.dist / "install.yaml"
+    install.unlink(missing_ok=True)
     for name in chart_names():
         _write_oci_archive(release, name, _package(release, name))
     text = install_yaml(release.dist / f"kvcluster-{release.version}.tgz", program("helm"))
-    (release.dist / "install.yaml").write_text(_HEADER.format(version=release.version) + text)
+    with writing(install) as partial:
+        partial.write_text(_HEADER.format(version=release.version) + text)
 
 
 def _package(release: Release, name: str) -> Path:
     """Package a chart whose default images are those in the release's registry."""
-    copy = shutil.copytree(ROOT / "charts" / name, emptied(release.work / "chart") / name)
+    work = sources.copy(emptied(release.work / "chart"), f"charts/{name}")
+    copy = work / "charts" / name
     shutil.copy(ROOT / "LICENSE", copy)
     values = copy / "values.yaml"  # edited as text, so that `helm show values` still shows the comments
     values.write_text(
         _OWN_REPOSITORY.sub(lambda old: old[1] + release.repository(old[2]), values.read_text())
     )
-    run(program("helm"), "package", copy, "--destination", release.dist)
-    package = release.dist / f"{name}-{release.version}.tgz"
+    run(program("helm"), "package", copy, "--destination", work)
+    package = work / f"{name}-{release.version}.tgz"
     if not package.exists():
         raise ReleaseError(
             f"charts/{name}/Chart.yaml must have the name {name} and version {release.version}"
         )
+    with writing(release.dist / package.name) as partial:
+        shutil.copy(package, partial)
     return package
 
 
@@ -61,7 +69,7 @@ def _write_oci_archive(release: Release, name: str, package: Path) -> None:
         f"{package.name}:application/vnd.cncf.helm.chart.content.v1.tar+gzip",
         cwd=folder,
     )
-    with tarfile.open(release.chart_archive(name), "w") as archive:
+    with writing(release.chart_archive(name)) as partial, tarfile.open(partial, "w") as archive:
         for entry in ("oci-layout", "index.json", "blobs"):
             archive.add(folder / "layout" / entry, entry)
 

@@ -3,14 +3,16 @@
 import os
 import shlex
 
+from release import sources
 from release.settings import IMAGES, Release
-from release.tools import ROOT, ReleaseError, run
+from release.tools import ROOT, ReleaseError, run, writing
 
 _PRINT_FORM = "from kvnode.compiled import is_compiled; print(is_compiled())"
 
 
 def build_images(release: Release) -> None:
     """BUILD_FLAGS goes to ``buildah bud``; it can name other base images, for example."""
+    sources.refuse_untracked()
     flags = shlex.split(os.environ.get("BUILD_FLAGS", ""))
     uncompiled = os.environ.get("UNCOMPILED", "").split()
     for architecture in release.architectures:
@@ -34,8 +36,9 @@ def build_images(release: Release) -> None:
                 raise
             _check(tag, architecture, must_be_compiled=target == "node" and architecture not in uncompiled)
             archive = release.image_archive(name, architecture)
-            archive.unlink(missing_ok=True)
-            run("buildah", "push", tag, f"oci-archive:{archive}:{release.version}")
+            with writing(archive) as partial:
+                run("buildah", "push", tag, f"oci-archive:{partial}:{release.version}")
+                release.sbom(archive).unlink(missing_ok=True)  # it describes an earlier archive
 
 
 def _check(tag: str, architecture: str, *, must_be_compiled: bool) -> None:

@@ -3,14 +3,16 @@
 import shutil
 import tarfile
 import tomllib
+from pathlib import Path
 
 import yaml
 
 from release.portable import check_libraries, install
 from release.settings import ARCHITECTURES, Release, own_architecture
-from release.tools import LOCKED, ROOT, ReleaseError, emptied, python_tools, run, sha256
+from release.tools import LOCKED, ROOT, ReleaseError, emptied, python_tools, run, sha256, writing
 from release.wheels import portable_packages
 
+_MANIFEST = "kv.yaml"
 #: The same as in the images.
 _PYTHON = "3.11"
 #: Every system has these, and this machine's copies may need a newer glibc.
@@ -56,9 +58,19 @@ def build_plugin(release: Release) -> None:
     check_libraries(folder)
     run(folder / "kubectl-kv", "--help")
     shutil.copy(ROOT / "LICENSE", folder)
-    # krew refuses an archive with links.
+    pack(release, folder)
+
+
+def pack(release: Release, folder: Path) -> None:
+    """Write the archive, and remove the files that describe an earlier one."""
     target = release.plugin_archive(own_architecture())
-    with tarfile.open(target, "w:gz", compresslevel=6, dereference=True) as archive:
+    for outdated in (release.dist / _MANIFEST, release.sbom(target)):
+        outdated.unlink(missing_ok=True)
+    # krew refuses an archive with links.
+    with (
+        writing(target) as partial,
+        tarfile.open(partial, "w:gz", compresslevel=6, dereference=True) as archive,
+    ):
         for path in sorted(folder.iterdir()):
             archive.add(path, path.name)
 
@@ -92,4 +104,5 @@ def write_krew_manifest(release: Release) -> None:
         "metadata": {"name": "kv"},
         "spec": spec,
     }
-    (release.dist / "kv.yaml").write_text(yaml.safe_dump(manifest, sort_keys=False))
+    with writing(release.dist / _MANIFEST) as partial:
+        partial.write_text(yaml.safe_dump(manifest, sort_keys=False))

@@ -6,14 +6,16 @@ from collections.abc import Iterator
 from release.charts import chart_names
 from release.records import verify_checksums
 from release.settings import IMAGES, Release
+from release.sources import check_stamp
 from release.tools import ReleaseError, emptied, program, run
 
 
-def publish(release: Release) -> Iterator[str]:
+def publish(release: Release, *, overwrite: bool = False) -> Iterator[str]:
     """Check everything, then push. Yields each REPOSITORY@DIGEST, which is what cosign signs."""
     if not release.registry:
         raise ReleaseError("name the registry: make publish REGISTRY=HOST/PATH")
     verify_checksums(release)
+    check_stamp(release.dist)
     needed = [release.image_archive(name, each) for name in IMAGES.values() for each in release.architectures]
     install = release.dist / "install.yaml"
     needed += [*map(release.chart_archive, chart_names()), install]
@@ -21,13 +23,25 @@ def publish(release: Release) -> Iterator[str]:
         raise ReleaseError(f"{release.dist} lacks {', '.join(missing)}")
     if f" {release.repository(IMAGES['operator'])}:" not in install.read_text():
         raise ReleaseError(
-            f"the charts name another registry; run `make release REGISTRY={release.registry}`"
+            f"the charts name another registry; run `make release PARTS=charts REGISTRY={release.registry}`"
         )
+    if not overwrite and is_published(release):
+        raise ReleaseError(f"{release.registry} has {release.version} already; OVERWRITE=1 replaces it")
     # Images first, so that no published chart names an image that isn't there.
     for name in IMAGES.values():
         yield push_image(release, name)
     for name in chart_names():
         yield push_chart(release, name)
+
+
+def is_published(release: Release) -> bool:
+    """Whether the registry shows the chart that is pushed last. So an interrupted push can be repeated."""
+    oras, last = program("oras"), release.repository(f"charts/{chart_names()[-1]}")
+    try:
+        run(oras, "resolve", f"--plain-http={_is_on_loopback(release)}", f"{last}:{release.version}")
+    except ReleaseError:  # for a new repository, some registries answer "denied" instead of "not found"
+        return False
+    return True
 
 
 def push_image(release: Release, name: str) -> str:

@@ -53,6 +53,13 @@ class Release:
     def plugin_archive(self, architecture: str) -> Path:
         return self.dist / f"kubectl-kv-{self.version}-linux-{architecture}.tar.gz"
 
+    def sbom(self, archive: Path) -> Path:
+        return self.dist / re.sub(r"\.(oci\.tar|tar\.gz)$", ".spdx.json", archive.name)
+
+    def files(self) -> list[Path]:
+        """What users download. The hidden files in dist are the builder's own."""
+        return sorted(file for file in self.dist.glob("[!.]*") if file.is_file())
+
 
 def own_architecture() -> str:
     if platform.system() != "Linux" or platform.machine() not in ARCHITECTURES:

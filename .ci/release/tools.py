@@ -122,6 +122,18 @@ def emptied(folder: Path) -> Path:
     return folder
 
 
+@contextlib.contextmanager
+def writing(file: Path) -> Iterator[Path]:
+    """Yield a path to write to, and rename it at the end. So an interrupted build leaves no half file."""
+    partial = file.with_name(f".{file.name}.partial")
+    partial.unlink(missing_ok=True)  # of a build that was killed
+    try:
+        yield partial
+        partial.replace(file)
+    finally:
+        partial.unlink(missing_ok=True)
+
+
 def sha256(file: Path) -> str:
     with file.open("rb") as opened:
         return hashlib.file_digest(opened, "sha256").hexdigest()

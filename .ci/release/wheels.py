@@ -6,22 +6,18 @@ import shutil
 import sys
 from pathlib import Path
 
+from release import sources
 from release.portable import check_libraries, install
 from release.settings import Release
-from release.tools import ROOT, ReleaseError, emptied, interpreter, python_tools, run
+from release.tools import ROOT, ReleaseError, emptied, interpreter, python_tools, run, writing
 
 #: setup.py compiles nothing if it can't find the compiler.
 NO_COMPILER = {"CC": "no-compiler"}
-SOURCES = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "node", "operator")
 _LOAD_COMPILED = "import kvnode.server.member, kvnode.rpc.http2.server; assert kvnode.compiled.is_compiled()"
 
 
 def copy_sources(target: Path) -> Path:
-    """Copy the sources of the packages. Only files that git tracks are taken, so no stray file is shipped."""
-    for name in filter(None, run("git", "ls-files", "-z", *SOURCES, cwd=ROOT).split("\0")):
-        if (ROOT / name).exists():
-            (target / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / name, target / name)
+    sources.copy(target, *sources.OF_PACKAGES)
     shutil.copy(ROOT / "LICENSE", target / "node")  # for the client's package
     return target
 
@@ -29,8 +25,8 @@ def copy_sources(target: Path) -> Path:
 @functools.cache
 def portable_packages(release: Release) -> Path:
     """A folder with the sdists and uncompiled wheels of kvcluster and kvcluster-client."""
-    sources, built = copy_sources(emptied(release.work / "sources")), emptied(release.work / "packages")
-    for project in (sources, sources / "node"):
+    copy, built = copy_sources(emptied(release.work / "sources")), emptied(release.work / "packages")
+    for project in (copy, copy / "node"):
         # uv builds the wheel from the sdist, which proves that the sdist is complete.
         run(
             python_tools() / "uv",
@@ -82,4 +78,5 @@ def _compile(sdist: Path, python: str, work: Path) -> Path:
 def _deliver(release: Release, files: list[Path]) -> None:
     run(python_tools() / "twine", "check", "--strict", *files)
     for file in files:
-        shutil.copy(file, release.dist)
+        with writing(release.dist / file.name) as partial:
+            shutil.copy(file, partial)

@@ -43,6 +43,10 @@ jobs:
       - run: git config --system --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
       - run: make release PARTS='wheels plugin'
+      - name: Run three members from each wheel
+        run: |
+          make .venv/.installed
+          KVTEST_DIST=dist .venv/bin/pytest tests/distribution/test_installs.py::test_each_compiled_wheel_runs_three_members
       - uses: actions/upload-artifact@v4
         with:
           name: part-programs-${{ matrix.runner }}
@@ -63,6 +67,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - run: command -v buildah || { sudo apt-get update -qq && sudo apt-get install -y -qq buildah; }
       - run: make release PARTS=images ARCHITECTURES=${{ matrix.architecture }}
       - uses: actions/upload-artifact@v4
         with:
@@ -89,6 +94,12 @@ jobs:
           merge-multiple: true
           path: dist
       - run: make release-programs release PARTS='packages charts krew sboms'
+      - name: Refuse a tag that has been released
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          released=$(gh release list --exclude-drafts --limit 1000 --json tagName --jq '.[].tagName')
+          if grep -Fx "$TAG" <<< "$released"; then exit 1; fi
       - name: Log in to the registry
         env:
           USER_NAME: ${{ secrets.REGISTRY_USER || github.actor }}
@@ -97,7 +108,7 @@ jobs:
         run: printenv PASSWORD | docker login --username "$USER_NAME" --password-stdin "${REGISTRY%%/*}"
       - name: Push and sign images and charts
         run: |
-          make --silent publish > "$RUNNER_TEMP/pushed"
+          make --silent publish OVERWRITE=1 > "$RUNNER_TEMP/pushed" # an earlier attempt may have failed to sign
           xargs -n 1 cosign sign --yes --recursive < "$RUNNER_TEMP/pushed"
       - name: Sign the checksums
         run: cosign sign-blob --yes --bundle dist/SHA256SUMS.bundle dist/SHA256SUMS

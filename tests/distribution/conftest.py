@@ -13,11 +13,12 @@ from release.__main__ import main
 from release.settings import own_architecture
 from release.tools import find
 
+SETTINGS = ("PARTS", "TAG", "REGISTRY", "DOWNLOAD_URL", "ARCHITECTURES", "PYTHONS", "UNCOMPILED", "OVERWRITE")
+
 
 @pytest.fixture(autouse=True)
 def _no_settings_of_the_caller(monkeypatch: pytest.MonkeyPatch) -> None:
-    names = "PARTS TAG REGISTRY DOWNLOAD_URL ARCHITECTURES PYTHONS UNCOMPILED"
-    for name in (*names.split(), "NODE_IMAGE", "OPERATOR_IMAGE", "NAMESPACE"):
+    for name in (*SETTINGS, "NODE_IMAGE", "OPERATOR_IMAGE", "NAMESPACE"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -47,11 +48,14 @@ def whole_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
         return Path(os.environ["KVTEST_DIST"]).resolve()
     dist = tmp_path_factory.mktemp("dist")
     with pytest.MonkeyPatch.context() as patch:
+        for name in SETTINGS:
+            patch.delenv(name, raising=False)
         patch.setenv(
             "BUILD_FLAGS", subprocess.check_output([ROOT / "tests/kube/kube", "build-flags"], text=True)
         )
         patch.setenv("ARCHITECTURES", own_architecture())
         patch.setenv("PYTHONS", sys.executable)
-        patch.delenv("PARTS", raising=False)
+        # This halves the time for the wheel. The images have the same modules, and optimise them.
+        patch.setenv("MYPYC_OPT_LEVEL", "0")
         main(["build"], dist)
     return dist

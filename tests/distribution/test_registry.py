@@ -1,5 +1,6 @@
 """`make release` and `make publish`, with a registry on loopback."""
 
+import itertools
 import json
 import shutil
 import socket
@@ -14,7 +15,8 @@ from kvtest.ports import free_port
 from kvtest.processes import wait_until
 from release.__main__ import main
 from release.charts import chart_names
-from release.registry import push_chart
+from release.records import write_checksums
+from release.registry import is_published, push_chart
 from release.settings import IMAGES, Release
 from release.tools import run
 
@@ -50,13 +52,20 @@ def test_helm_pulls_every_chart_as_it_was_built(
     monkeypatch.setenv("PARTS", "charts")
     main(["build"], dist)
     assert "install.yaml: OK" in run("sha256sum", "--check", "SHA256SUMS", cwd=dist)
+    release = Release(dist=dist, work=tmp_path, registry=registry)
     for name in chart_names():
-        push_chart(Release(dist=dist, work=tmp_path, registry=registry), name)
+        assert not is_published(release)
+        push_chart(release, name)
         run(helm, "pull", "--plain-http", f"oci://{registry}/charts/{name}", "--destination", tmp_path)
         package = f"{name}-{__version__}.tgz"
         assert (tmp_path / package).read_bytes() == (dist / package).read_bytes()
 
     with pytest.raises(SystemExit, match=r"lacks kvcluster-node-.*-linux-amd64\.oci\.tar"):
+        main(["publish"], dist)
+    for name, architecture in itertools.product(IMAGES.values(), release.architectures):
+        release.image_archive(name, architecture).touch()
+    write_checksums(release)
+    with pytest.raises(SystemExit, match=f"has {__version__} already"):
         main(["publish"], dist)
     (dist / "install.yaml").write_text("changed")
     with pytest.raises(SystemExit, match=r"SHA256SUMS doesn't match install\.yaml"):
