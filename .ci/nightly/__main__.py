@@ -21,6 +21,8 @@ PART_LIMIT_S = 20 * 60
 SLICE_LIMIT_S = 6 * 60
 #: How long an interrupted command may take to stop its members or its Kubernetes.
 STOP_S = 120
+#: With one of these variables, a part runs fewer tests, or tests something other than this commit.
+NARROWING = {"APPS", "KVTEST_DIST", "KVTEST_SERVER", "ONLY", "PYTEST_ADDOPTS", "REPLAY", "STORY"}
 
 
 class Pass(TypedDict):
@@ -110,6 +112,8 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="the default is that of the recorded pass (SEED=)")
     parser.add_argument("--record", action="store_true", help="record the slices that pass (RECORD=1)")
     options = parser.parse_args()
+    if options.record and (names := sorted(filter(os.environ.get, NARROWING))):
+        parser.error(f"a run with {', '.join(names)} can't be recorded")
     slices = select(read_parts(Path(__file__).with_name("parts.toml")), options.names)
     commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)[:8]
     runner = Runner(Path(__file__).with_name("passed.json"), commit)
@@ -131,7 +135,7 @@ def main() -> int:
     elif chosen := runner.draw(slices) if options.action == "draw" else slices:
         return 0 if runner.run(chosen, options.seed, records=options.record) else 1
     else:
-        print(
+        sys.exit(
             "No slice ran, because none has a recorded pass: `make nightly PART=NAME RECORD=1` records one."
         )
     return 0

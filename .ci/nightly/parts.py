@@ -10,6 +10,8 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[2]
 
 _PYTEST = "$VENV_PYTHON -m pytest -q --numprocesses ${JOBS:-3} --dist worksteal --slice $SLICE/$SLICES"
+#: `make compiled` only warns if the compiler fails.
+_COMPILE = "make compiled\n.venv/bin/kvnode --version | grep -x 'Compiled: yes'"
 _E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/e2e/run "$@"'
 
 
@@ -38,7 +40,7 @@ class Part:
     def preparation(self) -> str:
         steps = [
             "tests/kube/kube build" if self.files else "",
-            "make compiled" if self.compiled else "",
+            _COMPILE if self.compiled else "",
             "tests/e2e/run images" if self.is_on_kubernetes else "",
             self.prepare,
         ]

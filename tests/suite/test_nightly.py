@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -72,6 +73,13 @@ def test_a_slice_repeats_the_seed_of_its_pass(record: Path, tmp_path: Path) -> N
     assert Runner(record, "b").run(select(parts, ["hunt/2"]), seed=0)
     first, second, repeated, given = (tmp_path / "seeds").read_text().split()
     assert first != second == repeated != given
+
+
+def test_a_narrowed_run_is_not_recorded() -> None:
+    command = [sys.executable, "-m", "nightly", "run", "setups", "--record"]
+    done = subprocess.run(command, cwd=ROOT / ".ci", env={"ONLY": "tls"}, capture_output=True, text=True)
+    assert done.returncode == 2
+    assert "a run with ONLY can't be recorded" in done.stderr
 
 
 def test_a_part_that_takes_too_long_fails(record: Path, capsys: pytest.CaptureFixture[str]) -> None:
