@@ -91,6 +91,20 @@ async def test_lists_replace_lost_events_and_restart_kopf(
         assert await stage.cache.list(USERS, namespace) == []
 
 
+async def test_an_answer_that_overtakes_its_event_starts_a_pass_unless_only_the_status_is_new() -> None:
+    kube, changed = FakeKube(lambda: 0.0), asyncio.Event()
+    cache = Cache(kube, handled=[SNAPSHOTS], on_change=lambda *_: changed.set())
+    await cache.handled[SNAPSHOTS, None].relist()
+    await cache.create(SNAPSHOTS, "apps", manifest(SNAPSHOTS))
+    assert changed.is_set()
+    changed.clear()
+    await cache.patch(SNAPSHOTS, "apps", "demo", {"status": {"phase": "Pending"}}, subresource="status")
+    assert not changed.is_set()
+    await kube.patch(SNAPSHOTS, "apps", "demo", {"metadata": {"labels": {"edited": "yes"}}})
+    await cache.patch(SNAPSHOTS, "apps", "demo", {"status": {"phase": "Running"}}, subresource="status")
+    assert changed.is_set()
+
+
 async def test_no_late_event_or_answer_brings_a_deleted_object_back() -> None:
     kube = FakeKube(lambda: 0.0)
     feed = HandledFeed(kube, USERS, None, lambda *_: None)

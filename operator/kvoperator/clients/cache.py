@@ -82,7 +82,8 @@ class Cache:
         """``watched`` has further types to watch, each with the labels that select its objects.
 
         The cache doesn't watch the types in ``handled``: the caller lists them and supplies their events.
-        ``on_change`` is called with each object that somebody else created, changed or deleted.
+        ``on_change`` is called with each object that somebody else created, changed or deleted. For the
+        types in ``handled``, the operator's own writes count too, except those of a status.
         """
         self.feeds = {
             (resource, namespace): WatchedFeed(kube, resource, namespace, on_change, labels)

@@ -262,6 +262,16 @@ class HandledFeed(Feed):
     def begin_watch(self) -> None:
         self._handled, self._was_rewound = 0, False
 
+    def learn(self, obj: Manifest) -> None:
+        """Also report the object, unless only its status is new, because its event will look like old news.
+
+        It may be a KVSnapshot that a cluster's pass has created, or somebody may have just edited it.
+        """
+        before = self._objects.get(key_of(obj))
+        super().learn(obj)
+        after = self._objects.get(key_of(obj))
+        self._notify(*(one and {**one, "status": {}} for one in (before, after)))
+
     def handle(self, obj: Manifest, *, is_deleted: bool) -> None:
         self._handled = max(self._handled, _version(obj))
         if _version(obj) > self._version:

@@ -1,6 +1,6 @@
 """The kopf handlers. Each event of a KVCluster, KVSnapshot or KVUser reaches the operator through them.
 
-A handler stores the object in the cache, which starts the passes unless the change was the operator's own.
+A handler stores the object in the cache, which starts the passes unless the operator has only set a status.
 
 The handlers make no decisions. kopf's daemons and deletion handlers aren't used, because they put a finalizer
 on every KVCluster. Without an operator, nobody could then delete one.
