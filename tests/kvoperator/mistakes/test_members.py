@@ -10,7 +10,7 @@ from kvoperator.clients.kube import (
 from kvoperator.clients.member import MemberReport
 from kvoperator.model import names
 from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, turns
-from kvtest.operator.world import NAMESPACE, Member, World
+from kvtest.operator.world import NAME, NAMESPACE, Member, World
 
 
 @pytest.mark.parametrize("renamed", [(2,), (0, 1, 2)], ids=["one member", "all members"])
@@ -98,6 +98,31 @@ async def test_an_unknown_member_blocks_every_removal_and_is_named() -> None:
     del world.cluster.members[stranger]
     await world.settle()
     assert len(world.voters()) == 1
+
+
+async def test_an_unknown_member_with_the_peer_url_that_a_voter_needs_is_named() -> None:
+    world = await settled()
+    before, voter = identities(world), world.voters()[1]
+    url, voter.peer_url = voter.peer_url, "http://10.0.0.1:2380"
+    stranger = world.add_learner(url)
+    await turns(world, 5)
+    assert f"etcdctl member remove {stranger:x}" in world.condition("Ready")["message"]
+    assert world.cluster is not None
+    del world.cluster.members[stranger]
+    await world.settle()
+    assert (voter.peer_url, identities(world)) == (url, before)
+
+
+async def test_a_voter_with_the_peer_url_that_a_new_member_needs_is_named() -> None:
+    world = await settled(1)
+    (voter,) = world.voters()
+    url, voter.peer_url = voter.peer_url, names.peer_url(NAME, NAMESPACE, 1, has_tls=True)
+    world.set_replicas(3)
+    await turns(world, 10)
+    assert f"etcdctl member update {voter.id:x} --peer-urls={url}" in world.condition("Ready")["message"]
+    voter.peer_url = url
+    await world.settle()
+    assert len(world.voters()) == 3
 
 
 async def test_a_first_member_that_the_operator_can_not_reach_is_named() -> None:

@@ -1,7 +1,8 @@
 """The last check of every plan: remove nothing while part of the cluster is unexplained.
 
 An action that removes something is held back while a member can't be matched to a pod, or while a member
-still needs the pod or volume. The user is told what is unexplained and what to do about it.
+still needs the pod or volume. So is an action that needs a peer URL that another member has. The user is told
+what is unexplained and what to do about it.
 """
 
 from typing import assert_never
@@ -75,7 +76,12 @@ def _problem(context: Context, action: Action) -> str | None:
             ApplyChild() | PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation() | CreateSnapshot()
         ):
             return None  # they remove no pod and no volume
-        case AddLearner() | PromoteMember() | UpdateMember() | MoveLeader():
+        case AddLearner():
+            return _url_problem(context, action.peer_url, context.pod_name(action.ordinal))
+        case UpdateMember():
+            is_own = action.peer_url in action.before
+            return None if is_own else _url_problem(context, action.peer_url, action.pod_name)
+        case PromoteMember() | MoveLeader():
             return None  # they remove no member
         case _:
             assert_never(action)
@@ -97,6 +103,23 @@ def foreign_member_problem(context: Context) -> str | None:
             f"If it does not belong here: etcdctl member remove {member_id}"
         )
     return None
+
+
+def _url_problem(context: Context, url: str, pod_name: str) -> str | None:
+    """The members refuse a peer URL that one of them already has."""
+    membership = context.view.membership
+    everyone = (*membership.members, *membership.readers) if membership else ()
+    holder = next((member for member in everyone if url in member.peer_urls), None)
+    if holder is None:
+        return None
+    member_id, ordinal = hex_id(holder.id), context.view.ordinal(holder.id)
+    problem = f"{pod_name} needs the peer URL {url}, but member {member_id} has it"
+    if ordinal is None:
+        return f"{problem}. If that member does not belong here: etcdctl member remove {member_id}"
+    return (
+        f"{problem}. That member runs in {context.pod_name(ordinal)}. To correct its URL: "
+        f"etcdctl member update {member_id} --peer-urls={context.peer_url(ordinal)}"
+    )
 
 
 def _claim_problem(context: Context, action: DeleteClaim) -> str | None:
