@@ -605,7 +605,7 @@ spec:
                           type: integer
                           format: int64
                           minimum: 0
-                          description: How many revisions members keep even if the quota is full. The default is 100.
+                          description: How many revisions members keep, unless deleted keys in them fill the quota. The default is 100.
                     maxRequestSize:
                       description: >-
                         Size of the largest request that members accept, from 1Ki to 128Mi. The default is 1.5Mi.
