@@ -28,11 +28,10 @@ func tlsServerOnly(t *T) {
 	server.CertFile = ""
 	config := configOf(server)
 	t.must(t.reaches(config))
-	cli := t.client(config)
-	_, err := cli.Put(t.ctx, t.key("a"), "1")
-	t.must(err)
-	t.cli = cli
-	events := t.watch(t.key("a"))
+	t.cli = t.client(config)
+	first := t.put(t.key("a"), "1")
+	// The watch may go to a member that has not applied that put yet.
+	events := t.watch(t.key("a"), clientv3.WithRev(first+1))
 	t.put(t.key("a"), "2")
 	t.equal("event", t.nextEvents(events, 1), "PUT a=2")
 

@@ -339,23 +339,29 @@ check('election/one-after-the-other', async members => {
 
 // The cluster.
 
+/** Repeat a change of the members until they have been connected for long enough. */
+async function onceHealthy(what, change) {
+  let answer;
+  await eventually(what, async () => {
+    try {
+      answer = await change();
+      return true;
+    } catch (error) {
+      // The library increases its pauses between attempts.
+      ok(/etcdserver: unhealthy cluster$|circuit breaker is open/.test(error.message), error.message);
+      return false;
+    }
+  });
+  return answer;
+}
+
 check('cluster/members', async members => {
   const cli = client(members);
   const listed = (await cli.cluster.memberList({})).members;
   equal(listed.map(member => member.name).sort(), ['m1', 'm2', 'm3']);
   equal(listed.flatMap(member => member.clientURLs).sort(), [...members.endpoints].sort());
   const joining = await ask('new-member');
-  let added;
-  await eventually('added', async () => {
-    try {
-      added = await cli.cluster.memberAdd({ peerURLs: [joining.peer_url], isLearner: true });
-      return true;
-    } catch (error) {
-      // The members have not been connected for long enough. The library increases its pauses between attempts.
-      ok(/etcdserver: unhealthy cluster$|circuit breaker is open/.test(error.message), error.message);
-      return false;
-    }
-  });
+  const added = await onceHealthy('added', () => cli.cluster.memberAdd({ peerURLs: [joining.peer_url], isLearner: true }));
   equal([added.member.isLearner, added.members.length], [true, 4]);
   await ask('start-member');
   await eventually('promoted', async () => {
@@ -366,7 +372,7 @@ check('cluster/members', async members => {
       return false;
     }
   });
-  await cli.cluster.memberRemove({ ID: added.member.ID });
+  await onceHealthy('removed', () => cli.cluster.memberRemove({ ID: added.member.ID }));
   await eventually('gone', async () => (await cli.cluster.memberList({})).members.length === 3);
   await ask('drop-member');
   await refused('nobody', GRPCNotFoundError, 'etcdserver: member not found', () => cli.cluster.memberRemove({ ID: '4711' }));

@@ -64,6 +64,7 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -582,6 +583,20 @@ public final class Checks {
 
     // The cluster.
 
+    /** Repeats a change of the members until they have been connected for long enough. */
+    private static <T> T onceHealthy(String what, Callable<T> change) throws Exception {
+        List<T> answers = new ArrayList<>();
+        eventually(what, () -> {
+            try {
+                return answers.add(change.call());
+            } catch (EtcdException error) {
+                equal("not yet", error.getMessage(), "etcdserver: unhealthy cluster");
+                return false;
+            }
+        });
+        return answers.get(0);
+    }
+
     private static void cluster() throws Exception {
         Cluster cluster = client().getClusterClient();
         List<Member> listed = got(cluster.listMember()).getMembers();
@@ -591,17 +606,7 @@ public final class Checks {
                 listed.stream().flatMap(m -> m.getClientURIs().stream()).map(String::valueOf).sorted().toList(),
                 endpoints(members()).stream().sorted().toList());
         String peer = ask("new-member").getString("peer_url");
-        List<MemberAddResponse> answers = new ArrayList<>();
-        eventually("added", () -> {
-            try {
-                return answers.add(got(cluster.addMember(List.of(URI.create(peer)), true)));
-            } catch (EtcdException error) {
-                // The members have not been connected for long enough.
-                equal("not yet", error.getMessage(), "etcdserver: unhealthy cluster");
-                return false;
-            }
-        });
-        MemberAddResponse added = answers.get(0);
+        MemberAddResponse added = onceHealthy("added", () -> got(cluster.addMember(List.of(URI.create(peer)), true)));
         is("a learner", added.getMember().isLearner() && added.getMembers().size() == 4);
         long id = added.getMember().getId();
         ask("start-member");
@@ -617,7 +622,7 @@ public final class Checks {
                 return false;
             }
         });
-        got(cluster.removeMember(id));
+        onceHealthy("removed", () -> got(cluster.removeMember(id)));
         eventually("gone", () -> got(cluster.listMember()).getMembers().size() == 3);
         ask("drop-member");
         refused("nobody", NOT_FOUND, "etcdserver: member not found", () -> cluster.removeMember(4711));
