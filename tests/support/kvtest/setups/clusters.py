@@ -14,6 +14,10 @@ from kvtest.setups import Setup, Side
 #: Why kvnode differs, and its outcome.
 _KNOWN = {
     "restored from different snapshots": ("etcd's members go on with different data", "refused"),
+    "one member restored while the others run": (
+        "the restored member has forgotten its votes and the writes that it has confirmed",
+        ("exits", ["later", "later"]),
+    ),
     "old files copied over the data": ("the files of two moments don't make one state", "exits"),
 }
 
