@@ -88,7 +88,8 @@ def check_selectors(prometheus: Prometheus, expressions: list[str]) -> None:
     selectors = {found for text in expressions for found in re.findall(r"\w+\{[^}]*\}", filled(text))}
     assert len(selectors) > 40
     # A cluster has these conditions only at times. test_alerts.py plays hibernation with the operator's code.
-    selectors = {re.sub(r'"(Hibernated|Upgraded|ReadersReady)[^"]*"', '"Ready"', each) for each in selectors}
+    at_times = r'"(Hibernated|Upgraded|ReadersReady|SoleWriter)[^"]*"'
+    selectors = {re.sub(at_times, '"Ready"', each) for each in selectors}
     selectors = {each.replace('outcome!="done"', 'outcome="done"') for each in selectors}
     needed = [each for each in selectors if each.partition("{")[0] not in ONLY_DURING_FAULTS]
     until_none_is_left(lambda: [each for each in needed if not prometheus.query(each)])
