@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvclient.aio import Client
-from kvtest.processes import ClusterProcesses
+from kvtest.processes import ClusterProcesses, whole_lines
 from kvtest.workload import eventually
 
 
@@ -19,7 +19,7 @@ async def test_the_audit_log_is_reopened_on_sighup_and_complete_at_the_end(
     member = cluster(1, audit_log=str(path))[0]
 
     def keys(file: Path) -> list[str]:
-        lines = [json.loads(line) for line in file.read_text().splitlines()]
+        lines = [json.loads(line) for line in whole_lines(file.read_text()).splitlines()]
         return [line["request"]["key"] for line in lines if line["method"] == "/etcdserverpb.KV/Put"]
 
     async with Client(member.client_url) as client:

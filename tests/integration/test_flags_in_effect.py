@@ -137,6 +137,7 @@ def test_a_member_can_be_configured_by_a_file(cluster: MakeCluster, tmp_path: Pa
     member.start()
     member.wait_serving()
     assert members_of(member) == ["m1"]
+    member.terminate()
     lines = [json.loads(line) for line in log_path.read_text().splitlines()]
     assert "ready to serve client requests" in [line["msg"] for line in lines]
     assert "ready to serve client requests" in member.log_text

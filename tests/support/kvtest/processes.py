@@ -35,6 +35,7 @@ __all__ = [
     "is_real_etcd",
     "server_command",
     "wait_until",
+    "whole_lines",
 ]
 
 _KVNODE = (sys.executable, "-m", "kvnode")
@@ -50,6 +51,11 @@ def server_command() -> tuple[str, ...]:
 def is_real_etcd() -> bool:
     """Whether the tests run against etcd. A few tests check features that only kvnode has."""
     return Path(server_command()[0]).name == "etcd"
+
+
+def whole_lines(text: str) -> str:
+    """The text of a log, without the line that another process is still writing."""
+    return text[: text.rfind("\n") + 1]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +94,10 @@ class MemberProcess(Member):
                 self.flags[f"{side}trusted-ca-file"] = str(tls.ca_file)
                 self.flags[f"{side}client-cert-auth"] = "true"
         self.flags.update(flags or {})
+
+    @property
+    def log_text(self) -> str:
+        return whole_lines(super().log_text)
 
     def wait_ready(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until /readyz passes. For a reader, that means that it has caught up."""
