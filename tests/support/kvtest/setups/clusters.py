@@ -154,6 +154,9 @@ def _restore_one(side: Side) -> object:
     members = [side.member(f"m{number}") for number in (1, 2, 3)]
     _saved(side, *members)
     _restore(side, members[2], *_IDENTITY, "initial-cluster-token")
+    # etcd's member would crash if the leader remembered how long its log was.
+    for other in members[:2]:
+        other.restart()
     started = side.start(members[2])
     return started, _read(side, *members[: 3 if started == "serves" else 2])
 
