@@ -44,7 +44,7 @@ ON_KUBERNETES = (
     "kubectl wait kvuser/shop --for=condition=Ready --timeout=5m",
     'kubectl patch secret shop -p "{\\"stringData\\": {\\"password\\": \\"$(openssl rand -hex 20)\\"}}"',
     "kubectl get secret demo-root -o jsonpath='{.data.password}' | base64 -d | wc -c",
-    # tls-and-users.md, which tests/e2e/test_7_tls.py runs
+    # tls-and-users.md, which tests/e2e/test_7_tls_guide.py runs
     "kubectl get secret demo-server-tls -o jsonpath='{.data.ca\\.crt}' | base64 -d > ca.crt",
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"tls": {"authorityGeneration": 1}}}\'',
     "kubectl create secret generic demo-client \\",

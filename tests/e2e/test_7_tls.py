@@ -1,16 +1,12 @@
 """TLS is turned on, renewed, moved to other authorities and turned off, while another process writes."""
 
 import base64
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
-import yaml
 from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
-from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.timeline import Timeline
@@ -61,18 +57,12 @@ def change(cluster: Cluster, tls: dict[str, object] | None) -> None:
     cluster.wait_settled(3, TIMEOUT_S)
 
 
-def schemes(cluster: Cluster, port: str) -> set[str]:
-    flags = (arg for pod in cluster.pods().values() for arg in pod["spec"]["containers"][0]["args"])
-    urls = (arg.partition("=")[2] for arg in flags if arg.startswith(f"--listen-{port}-urls="))
-    return {url.partition(":")[0] for text in urls for url in text.split(",")}
-
-
 def stored(cluster: Cluster, secret: str, key: str) -> bytes:
     return base64.b64decode(cluster.kubernetes.get("secret", f"{cluster.name}-{secret}")["data"][key])
 
 
 def test_tls_is_turned_on(cluster: Cluster, client: TlsWriter, timeline: Timeline):
-    assert (schemes(cluster, "client"), schemes(cluster, "peer")) == ({"http"}, {"https"})
+    assert (cluster.schemes("client"), cluster.schemes("peer")) == ({"http"}, {"https"})
     with checked(timeline, client, "TLS turned on"):
         tls = {
             "managed": True,
@@ -83,7 +73,7 @@ def test_tls_is_turned_on(cluster: Cluster, client: TlsWriter, timeline: Timelin
         change(cluster, tls)
         client.use_tls()
         change(cluster, {"allowPlaintext": False})
-    assert schemes(cluster, "client") == {"https"}
+    assert cluster.schemes("client") == {"https"}
 
 
 def test_authorities_are_replaced_and_short_lived_certificates_renewed(
@@ -127,23 +117,4 @@ def test_the_cluster_moves_to_the_users_secrets(cluster: Cluster, client: TlsWri
 def test_tls_is_turned_off(cluster: Cluster, client: TlsWriter, timeline: Timeline):
     with checked(timeline, client, "TLS turned off"):
         change(cluster, None)
-    assert (schemes(cluster, "client"), schemes(cluster, "peer")) == ({"http"}, {"https"})
-
-
-def test_the_guide_works(workload: Kubernetes, tmp_path: Path):
-    cluster = Cluster(kubernetes=workload, name="guide")
-    for block in blocks("sh", "yaml"):
-        if block.document != "docs/guides/tls-and-users.md":
-            continue
-        text = block.text.replace("demo", cluster.name).replace(".default.", f".{workload.namespace}.")
-        if text.startswith("apiVersion"):
-            workload.kubectl("delete", "kvcluster", cluster.name, "--ignore-not-found", timeout_s=200)
-            storage = {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}
-            cluster.create(**yaml.safe_load(text)["spec"], replicas=1, storage=storage)
-        else:
-            script = text.replace("kubectl ", f"kubectl -n {workload.namespace} ")
-            subprocess.run(["bash", "-eo", "pipefail", "-c", script], cwd=tmp_path, check=True)
-        cluster.wait_settled(1, 240)
-    assert "BEGIN CERTIFICATE" in (tmp_path / "ca.crt").read_text()
-    assert schemes(cluster, "client") == {"http", "https"}
-    workload.kubectl("delete", "kvcluster", cluster.name, "--wait=false")
+    assert (cluster.schemes("client"), cluster.schemes("peer")) == ({"http"}, {"https"})

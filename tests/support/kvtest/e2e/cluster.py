@@ -59,6 +59,12 @@ class Cluster:
             if any(owner["kind"] == "StatefulSet" for owner in pod["metadata"].get("ownerReferences", []))
         }
 
+    def schemes(self, port: str) -> set[str]:
+        """The URL schemes that the members serve on their "client" or "peer" port."""
+        flags = (arg for pod in self.pods().values() for arg in pod["spec"]["containers"][0]["args"])
+        urls = (arg.partition("=")[2] for arg in flags if arg.startswith(f"--listen-{port}-urls="))
+        return {url.partition(":")[0] for text in urls for url in text.split(",")}
+
     def pod_uids(self) -> set[str]:
         """The pods' uids. A pod that replaces another has the same name but a new uid."""
         return {pod["metadata"]["uid"] for pod in self.pods().values()}
