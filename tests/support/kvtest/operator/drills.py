@@ -154,6 +154,7 @@ async def _stop_members(world: Site, how: str) -> None:
     elif how == "scaled":
         await lose_operator(world)
     else:
+        world.change_spec({"follow": None})  # with it, a restore is refused
         await back_up(world)
         await world.settle()
         world.ask_for_restore()
