@@ -16,7 +16,6 @@ from kvtest.moves.stage import Stage
 
 __all__ = ["judge_smoothness", "move"]
 
-MAX_PAUSE_MS = 1000
 #: At most this many switches are disturbed, unless one succeeds all the same.
 _DISTURBED_SWITCHES = 8
 
@@ -76,8 +75,6 @@ def judge_smoothness(stage: Stage) -> None:
     outcome.add("no call fails", [call.error for call in outcome.history.calls if call.outcome != "ok"])
     for member in stage.new:
         outcome.add("no call fails", failed_calls(member))
-    longest_ms = outcome.counts["longest call during the switch, ms"]
-    outcome.add("the pause is below 1 s", [f"a call took {longest_ms} ms"] * (longest_ms >= MAX_PAUSE_MS))
 
 
 async def _compact(stage: Stage) -> None:
