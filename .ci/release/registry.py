@@ -1,5 +1,6 @@
 """Pushes the images and charts in dist to a registry. ``docker login`` or ``oras login`` gives access."""
 
+import re
 import uuid
 from collections.abc import Iterator
 
@@ -39,8 +40,11 @@ def is_published(release: Release) -> bool:
     oras, last = program("oras"), release.repository(f"charts/{chart_names()[-1]}")
     try:
         run(oras, "resolve", f"--plain-http={_is_on_loopback(release)}", f"{last}:{release.version}")
-    except ReleaseError:  # for a new repository, some registries answer "denied" instead of "not found"
-        return False
+    except ReleaseError as error:
+        # For a new repository, some registries answer "denied" instead of "not found".
+        if re.search(r"not found|denied|status code 40[134]", str(error)):
+            return False
+        raise ReleaseError(f"can't tell whether {release.version} is published: {error}") from None
     return True
 
 

@@ -18,7 +18,7 @@ from release.charts import chart_names
 from release.records import write_checksums
 from release.registry import is_published, push_chart
 from release.settings import IMAGES, Release
-from release.tools import run
+from release.tools import ReleaseError, run
 
 
 @pytest.fixture
@@ -70,6 +70,13 @@ def test_helm_pulls_every_chart_as_it_was_built(
     (dist / "install.yaml").write_text("changed")
     with pytest.raises(SystemExit, match=r"SHA256SUMS doesn't match install\.yaml"):
         main(["publish"], dist)
+
+
+def test_a_registry_that_is_down_is_not_taken_for_empty(need: Callable[[str], str], tmp_path: Path) -> None:
+    need("oras")
+    release = Release(dist=tmp_path, work=tmp_path, registry=f"127.0.0.1:{free_port()}")
+    with pytest.raises(ReleaseError, match="can't tell whether"):
+        is_published(release)
 
 
 @pytest.mark.parametrize(
