@@ -154,7 +154,8 @@ async def _stop_members(world: Site, how: str) -> None:
     elif how == "scaled":
         await lose_operator(world)
     else:
-        world.change_spec({"follow": None})  # with it, a restore is refused
+        # A cluster with spec.follow refuses a restore.
+        world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["spec"].pop("follow", None))
         await back_up(world)
         await world.settle()
         world.ask_for_restore()
