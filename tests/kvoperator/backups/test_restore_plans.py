@@ -10,6 +10,7 @@ from kvoperator.model.restore import ANNOTATION_RESTORE
 from kvtest.operator import drills
 from kvtest.operator.accounts import add_user
 from kvtest.operator.archiver import BACKUP
+from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, the_cluster, turns
 from kvtest.operator.restores import RestoringWorld
 from kvtest.operator.world import NAME, NAMESPACE
@@ -128,6 +129,15 @@ async def test_refused_requests_stop_no_pod() -> None:
         await turns(world, 2)
         assert cause in shown(world)["error"]
     assert pod_uids(world) == before
+
+
+async def test_a_standby_is_not_restored_even_without_spec_follow() -> None:
+    """Otherwise it would take writes while its source does too."""
+    world = await running(backup=BACKUP, follow=FOLLOW)
+    world.change_spec({"follow": None})
+    world.ask_for_restore()
+    await turns(world, 10)
+    assert "promote it first" in shown(world).get("error", "")
 
 
 async def test_a_cluster_that_loses_all_volumes_waits_for_its_bucket_and_comes_back() -> None:

@@ -9,6 +9,7 @@ from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.manifests.images import is_first_version
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.manifests.workload import STATE_EXISTING
+from kvoperator.model.follow import is_following
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import ANNOTATION_RESTORE, Failure, Phase, parse_request
@@ -43,6 +44,7 @@ def refusal(context: Context, text: str) -> str:
         f"it has expired at {request.expires}": left_s < 0,
         "it must expire within a day": left_s > _MAX_VALIDITY_S,
         "the cluster has no spec.backup": spec.backup is None,
+        "the cluster follows another one: promote it first": is_following(spec.follow, observed.status),
         "the cluster has spec.follow": spec.follow is not None,
         "the cluster is paused or hibernated": spec.is_paused or spec.is_hibernated,
         "a standby has taken over": observed.is_fenced,
