@@ -23,7 +23,7 @@ from kvtest.operator.mistakes import (
     turns,
 )
 from kvtest.operator.seeds import sampled
-from kvtest.operator.world import NAME, NAMESPACE, World
+from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, World
 
 
 async def test_no_member_continues_alone_while_the_others_were_only_scaled_down() -> None:
@@ -111,7 +111,7 @@ async def test_members_that_a_recovery_gave_up_never_start_again() -> None:
     await stop(0)
 
 
-async def test_a_recovery_starts_no_former_member_on_a_volume_that_lost_its_labels() -> None:
+async def recovering_without_labels() -> World:
     world = await settled()
     for ordinal in (0, 1):
         pod = world.kube.find(PODS, NAMESPACE, f"demo-{ordinal}")
@@ -123,6 +123,11 @@ async def test_a_recovery_starts_no_former_member_on_a_volume_that_lost_its_labe
         world.kube.update(CLAIMS, claim, lambda one: one["metadata"].update(labels={}))
     await turns(world, 100)
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
+    return world
+
+
+async def test_a_recovery_starts_no_former_member_on_a_volume_that_lost_its_labels() -> None:
+    world = await recovering_without_labels()
     for ordinal in (0, 1):
         await turns(world, 50)
         name = f"data-demo-{ordinal}"
@@ -164,11 +169,34 @@ async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway
 
 @pytest.mark.parametrize("passes", sampled(range(6), every=3))
 async def test_members_that_were_given_up_stay_away_if_the_kvcluster_is_created_again(passes: int) -> None:
-    administrator = Administrator(world := await half_recovered())
+    world = await half_recovered()
     await turns(world, passes)
-    uid = the_cluster(world)["metadata"]["uid"]
+    await recover(recreated(world))
+
+
+def recreated(world: World) -> Administrator:
+    administrator, uid = Administrator(world), the_cluster(world)["metadata"]["uid"]
     while the_cluster(world)["metadata"]["uid"] == uid:
         administrator.act("recreate the KVCluster")
+    return administrator
+
+
+async def test_a_new_kvcluster_starts_no_former_member_on_a_volume_that_lost_its_labels() -> None:
+    world = await recovering_without_labels()
+    await turns(world, 50)
+    assert world.cluster.given_up
+    await recover(recreated(world))
+
+
+async def test_a_broken_image_can_be_corrected_during_a_recovery() -> None:
+    world = await half_recovered()
+    world.change_spec({"version": CRASHING_VERSION})
+    administrator = recreated(world)  # so the operator knows no image to go back to
+    await turns(world, 10)
+    administrator.follow_advice()
+    await turns(world, 20, seconds=5)
+    assert world.status()["operation"]["type"] == "Recover"
+    assert "this image is broken" in world.condition("Progressing")["message"]
     await recover(administrator)
 
 

@@ -136,6 +136,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     marks.mark_claims,
     recovery.take_recover_request,
     recovery.delete_pods_of_other_steps,
+    upgrade.unblock_recovery,
     recovery.recover,
     upgrade.watch,
     # All rules below need the member list.

@@ -404,7 +404,7 @@ def _mark_former(context: Context, chosen: str, operation: Operation | None) -> 
     """Write the chosen member's name on all other volumes. An empty name clears the marks."""
     for claim in context.observed.claims:
         mark = "" if context.pod_name(claim.ordinal) == chosen else chosen
-        if claim.cluster_uid == context.observed.uid and claim.forced_member != mark:
+        if claim.cluster_uid in (None, context.observed.uid) and claim.forced_member != mark:
             annotations = {ANNOTATION_FORCED_MEMBER: mark}
             action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
             # A recovery can do without marks. But a mark that stays would start the recovery again.

@@ -33,7 +33,15 @@ from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, OperationType
 from kvoperator.model.upgrade import ANNOTATION_RETRY, Upgrade, UpgradePhase, may_be_downgrade, why_too_old
 
-__all__ = ["conclude", "current_upgrade", "prepare", "spec_during", "upgrade_conditions", "watch"]
+__all__ = [
+    "conclude",
+    "current_upgrade",
+    "prepare",
+    "spec_during",
+    "unblock_recovery",
+    "upgrade_conditions",
+    "watch",
+]
 
 _BROKEN_IMAGE_REASONS: Final = frozenset(
     {
@@ -117,11 +125,27 @@ def watch(context: Context) -> Decision | None:
         return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
     if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
         if is_forced or any(map(_is_broken, context.observed.pods)):
-            message = "without a quorum, nothing was checked and no snapshot was taken"
-            return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
+            return _skip_checks(context, upgrade)
     elif upgrade.phase is not UpgradePhase.REFUSED:
         return _replace_hung_pod(context, upgrade)
     return None
+
+
+def unblock_recovery(context: Context) -> Decision | None:
+    """An upgrade waits for a recovery, unless the chosen member can't start with the old image."""
+    upgrade, operation = context.upgrade, context.operation
+    if upgrade is None or upgrade.phase not in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
+        return None
+    if operation is None or operation.type is not OperationType.RECOVER:
+        return None
+    chosen = context.observed.pod(operation.ordinal)
+    is_stuck = context.view.membership is None and chosen is not None and _is_broken(chosen)
+    return _skip_checks(context, upgrade) if is_stuck else None
+
+
+def _skip_checks(context: Context, upgrade: Upgrade) -> Decision:
+    message = "without a quorum, nothing was checked and no snapshot was taken"
+    return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
 
 
 def prepare(context: Context) -> Decision | None:
