@@ -191,6 +191,8 @@ def _best_survivor(context: Context) -> int | None:
 
 def recovery_advice(context: Context) -> Advice | None:
     """For a cluster without a quorum."""
+    if context.spec.is_hibernated or context.observed.active_restore:
+        return None
     best = _best_survivor(context)
     if best is None or _loses_volume(context, best) or _ready_quorum(context):
         return None

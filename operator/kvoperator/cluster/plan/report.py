@@ -127,8 +127,6 @@ def report(
 
 
 def _advice(context: Context, available: Condition) -> Advice | None:
-    if context.spec.is_hibernated or context.observed.active_restore:
-        return None
     is_silent = available.reason == Reason.UNREACHABLE and not context.observed.member_problem
     return recovery_advice(context) if is_silent or available.reason == Reason.QUORUM_LOST else None
 
