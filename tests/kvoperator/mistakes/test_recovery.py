@@ -191,10 +191,12 @@ async def test_a_new_kvcluster_starts_no_former_member_on_a_volume_that_lost_its
 async def test_a_broken_image_can_be_corrected_during_a_recovery() -> None:
     world = await half_recovered()
     world.change_spec({"version": CRASHING_VERSION})
-    administrator = recreated(world)  # so the operator knows no image to go back to
+    administrator = recreated(world)
     await turns(world, 10)
     administrator.follow_advice()
     await turns(world, 20, seconds=5)
+    # Now the operator knows no image to go back to.
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"].pop("upgrade"))
     assert world.status()["operation"]["type"] == "Recover"
     assert "this image is broken" in world.condition("Progressing")["message"]
     await recover(administrator)
