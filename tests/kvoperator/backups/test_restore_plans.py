@@ -42,6 +42,14 @@ def forget_status(world: RestoringWorld) -> None:
     world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.pop("status", None))
 
 
+def lose_volumes(world: RestoringWorld) -> None:
+    for resource in (CLAIMS, PODS):
+        for one in list(world.kube.all(resource, NAMESPACE)):
+            world.kube.remove(resource, one)
+    world.processes.clear()
+    world.disks.clear()
+
+
 def first_pod(world: RestoringWorld) -> dict[str, Any]:
     return world.kube.find(PODS, NAMESPACE, "demo-0")["spec"]
 
@@ -140,14 +148,19 @@ async def test_a_standby_is_not_restored_even_without_spec_follow() -> None:
     assert "promote it first" in shown(world).get("error", "")
 
 
+async def test_a_standby_does_not_restore_itself() -> None:
+    world = await running(backup=BACKUP, follow=FOLLOW)
+    world.change_spec({"follow": None, "backup": AUTO})
+    await turns(world, 10)
+    lose_volumes(world)
+    await turns(world, 40, seconds=10)
+    assert (world.swaps, shown(world), world.condition("Ready")["status"]) == (0, {}, "False")
+
+
 async def test_a_cluster_that_loses_all_volumes_waits_for_its_bucket_and_comes_back() -> None:
     world = await running()
     world.agent_error = "the bucket is away"
-    for resource in (CLAIMS, PODS):
-        for one in list(world.kube.all(resource, NAMESPACE)):
-            world.kube.remove(resource, one)
-    world.processes.clear()
-    world.disks.clear()
+    lose_volumes(world)
     await turns(world, 3, seconds=30)
     await until(world, "Preparing")
     await turns(world, 5, seconds=300)

@@ -65,6 +65,8 @@ def has_lost_volumes(context: Context) -> bool:
     spec, observed, last = context.spec, context.observed, context.observed.last_restore
     if spec.backup is None or not spec.backup.restores_itself or spec.is_hibernated:
         return False
+    if is_following(spec.follow, observed.status):
+        return False  # it would take writes while its source does too
     if last is not None and last.phase is Phase.FAILED and last.result.get("code") == Failure.HAS_DATA:
         return False
     return (
