@@ -76,7 +76,7 @@ nightly: $(VENV)/.installed ## run the tests and hunts that are too long for CI,
 nightly-list: $(VENV)/.members ## list the slices of `make nightly`, and when each last passed
 	@$(NIGHTLY) list
 
-nightly-slice: $(VENV)/.installed ## run the slice of `make nightly` that the commit's hash chooses among those that have passed
+nightly-slice: $(VENV)/.installed ## run about five minutes of `make nightly`: the commit's hash chooses among the slices that have passed
 	@$(NIGHTLY) draw
 
 fresh: ## run `make demo` and `make test` in a clone of the last commit, on a new Debian 13; needs root

@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import json
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -17,8 +18,8 @@ from typing import TypedDict
 from nightly.parts import ROOT, Slice, read_parts, select
 
 PART_LIMIT_S = 20 * 60
-#: CI draws no slice whose recorded run took longer.
-SLICE_LIMIT_S = 6 * 60
+#: The most that the recorded runs of the slices in one CI run may add up to.
+DRAW_LIMIT_S = 6 * 60
 #: How long an interrupted command may take to stop its members or its Kubernetes.
 STOP_S = 120
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
@@ -42,10 +43,15 @@ class Runner:
         self.passed: dict[str, Pass] = json.loads(record.read_text())
 
     def draw(self, slices: Sequence[Slice]) -> list[Slice]:
-        """The slice for this commit's CI run, or none if no short one has passed yet."""
-        short = {name for name, last in self.passed.items() if last["seconds"] <= SLICE_LIMIT_S}
-        fit = [each for each in slices if each.name in short and each.part.drawn]
-        return [fit[int(self._commit, 16) % len(fit)]] if fit else []
+        """The slices for this commit's CI run: as many as fit, in an order that the commit's hash decides."""
+        candidates = [each for each in slices if each.part.drawn and each.name in self.passed]
+        random.Random(self._commit).shuffle(candidates)
+        drawn, left_s = [], DRAW_LIMIT_S
+        for each in candidates:
+            if (seconds := self.passed[each.name]["seconds"]) <= left_s:
+                drawn.append(each)
+                left_s -= seconds
+        return drawn
 
     def run(self, slices: Sequence[Slice], seed: int | None = None, *, records: bool = False) -> bool:
         """Run all slices, even after a failure. Return whether all passed."""

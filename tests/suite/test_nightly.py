@@ -62,8 +62,21 @@ def test_only_passes_are_recorded_and_drawn(record: Path) -> None:
     assert not Runner(record, "a").draw(slices)
     assert not Runner(record, "a").run(slices, records=True)
     assert set(Runner(record, "a").passed) == {"some/1", "some/3", "timed/1"}
-    drawn = [each.name for commit in "abc" for each in Runner(record, commit).draw(slices)]
-    assert drawn == ["some/1", "some/3", "some/1"]
+    assert {each.name for each in Runner(record, "a").draw(slices)} == {"some/1", "some/3"}
+
+
+def test_a_commit_draws_as_many_slices_as_fit(record: Path) -> None:
+    seconds = {"hunt/1": 100, "hunt/2": 200, "hunt/3": 300, "hunt/4": 400}
+    record.write_text(json.dumps({name: {"seconds": each} for name, each in seconds.items()}))
+    slices = select([part("hunt", "true", slices=4, drawn=True)])
+
+    def draws():
+        return [
+            tuple(sorted(each.number for each in Runner(record, f"{n:x}").draw(slices))) for n in range(20)
+        ]
+
+    assert set(draws()) == {(1, 2), (3,)}
+    assert draws() == draws()
 
 
 def test_a_slice_repeats_the_seed_of_its_pass(record: Path, tmp_path: Path) -> None:
