@@ -124,6 +124,8 @@ def restore(
         check_point(source, point, generation)
     if bump_revision:
         what["bumpRevision"] = bump_revision
+    else:
+        note("Without --bump-revision, restart all clients that remember a revision, or they miss changes.")
     _create(
         kubectl, new, {**_settings(source), "bootstrap": {"restore": what | users}}, wait, dry_run=dry_run
     )
