@@ -1,6 +1,5 @@
 """Pushes the images and charts in dist to a registry. ``docker login`` or ``oras login`` gives access."""
 
-import re
 import uuid
 from collections.abc import Iterator
 
@@ -37,14 +36,17 @@ def publish(release: Release, *, overwrite: bool = False) -> Iterator[str]:
 
 def is_published(release: Release) -> bool:
     """Whether the registry shows the chart that is pushed last. So an interrupted push can be repeated."""
-    oras, last = program("oras"), release.repository(f"charts/{chart_names()[-1]}")
+    oras, last = program("oras"), release.repository(f"charts/{chart_names()[-1]}:{release.version}")
     try:
-        run(oras, "resolve", f"--plain-http={_is_on_loopback(release)}", f"{last}:{release.version}")
+        run(oras, "resolve", f"--plain-http={_is_on_loopback(release)}", last)
     except ReleaseError as error:
-        # For a new repository, some registries answer "denied" instead of "not found".
-        if re.search(r"not found|denied|status code 40[134]", str(error)):
+        if f"{last}: not found" in str(error):
             return False
-        raise ReleaseError(f"can't tell whether {release.version} is published: {error}") from None
+        # "Denied" proves nothing: buildah may have a login that oras lacks, and replace the images.
+        raise ReleaseError(
+            f"can't tell whether {release.version} is published. Check the registry and `oras login`. "
+            f"If it denies access to repositories that don't exist yet, use OVERWRITE=1.\n{error}"
+        ) from None
     return True
 
 

@@ -22,12 +22,15 @@ from release.tools import ReleaseError, run
 
 
 @pytest.fixture
-def registry(tmp_path: Path) -> Iterator[str]:
+def registry(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[str]:
     if shutil.which("docker-registry") is None:
         pytest.skip("docker-registry is missing: apt-get install docker-registry")
     port = free_port()
     storage = {"filesystem": {"rootdirectory": str(tmp_path / "registry")}}
     config = {"version": "0.1", "storage": storage, "http": {"addr": f"127.0.0.1:{port}"}}
+    if getattr(request, "param", "") == "with a login":
+        (tmp_path / "passwords").touch()
+        config["auth"] = {"htpasswd": {"realm": "test", "path": str(tmp_path / "passwords")}}
     (tmp_path / "registry.yaml").write_text(yaml.safe_dump(config))
 
     def listens() -> bool:
@@ -77,6 +80,14 @@ def test_a_registry_that_is_down_is_not_taken_for_empty(need: Callable[[str], st
     release = Release(dist=tmp_path, work=tmp_path, registry=f"127.0.0.1:{free_port()}")
     with pytest.raises(ReleaseError, match="can't tell whether"):
         is_published(release)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("registry", ["with a login"], indirect=True)
+def test_a_registry_that_wants_a_login_is_not_taken_for_empty(registry, need, tmp_path):
+    need("oras")
+    with pytest.raises(ReleaseError, match=r"(?s)can't tell whether.*credential not found"):
+        is_published(Release(dist=tmp_path, work=tmp_path, registry=registry))
 
 
 @pytest.mark.parametrize(
