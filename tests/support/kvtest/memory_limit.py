@@ -1,4 +1,4 @@
-"""Runs a member under a real memory limit, in a control group below the test's own.
+"""Runs a member under a real memory limit, in a control group of its own.
 
 ::
 
@@ -47,15 +47,16 @@ class MemoryGroup:
 def memory_group(limit_bytes: int = LIMIT_BYTES) -> Iterator[MemoryGroup]:
     """Make a group, and remove it at the end.  Its processes must have ended by then."""
     reason = "no control group with a memory controller is mounted"
-    for _, own in memory_groups():
+    for mount, own in memory_groups():
         if (own / "memory.limit_in_bytes").exists():
+            parent = own
             limits = {"memory.limit_in_bytes": limit_bytes, "memory.memsw.limit_in_bytes": limit_bytes}
-        elif (delegated := own / "cgroup.subtree_control").exists() and "memory" in delegated.read_text():
+        elif parent := _delegating_group(mount, own):
             limits = {"memory.max": limit_bytes, "memory.swap.max": 0}
         else:
-            reason = f"{own} doesn't pass the memory controller on to groups below it"
+            reason = f"neither {own} nor a group above it passes the memory controller on"
             continue
-        path = own / f"kvtest-{secrets.token_hex(4)}"
+        path = parent / f"kvtest-{secrets.token_hex(4)}"
         try:
             path.mkdir()
         except OSError as error:
@@ -70,6 +71,15 @@ def memory_group(limit_bytes: int = LIMIT_BYTES) -> Iterator[MemoryGroup]:
             path.rmdir()
         return
     pytest.skip(f"can't set a memory limit: {reason}")
+
+
+def _delegating_group(mount: Path, own: Path) -> Path | None:
+    """The nearest group that passes the controller on.  In cgroup v2, a group with processes can't."""
+    for group in (own, *own.parents):
+        delegated = group / "cgroup.subtree_control"
+        if group.is_relative_to(mount) and delegated.exists() and "memory" in delegated.read_text().split():
+            return group
+    return None
 
 
 @contextlib.contextmanager

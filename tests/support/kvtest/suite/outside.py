@@ -13,6 +13,7 @@ from collections.abc import Generator, Iterator
 from types import CodeType
 
 import pytest
+from kvtest.effort import IS_THOROUGH
 from kvtest.programs import program
 
 #: Reasons that depend on the machine, and not on a program that can be installed.
@@ -20,7 +21,8 @@ EXPECTED_SKIPS = (
     "this machine has no IPv6",
     "volumes of this class can grow",
     "an earlier test failed",
-    "can't set a memory limit",
+    # The nightly part `memory` would prove nothing without it.
+    *(() if IS_THOROUGH else ("can't set a memory limit",)),
 )
 _TEST_MODULE = re.compile(r"^kvtest\.|\b(test_\w+|conftest)$")
 
