@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -23,7 +24,10 @@ DRAW_LIMIT_S = 6 * 60
 #: How long an interrupted command may take to stop its members or its Kubernetes.
 STOP_S = 120
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
-NARROWING = {"APPS", "KVTEST_DIST", "KVTEST_SERVER", "ONLY", "PYTEST_ADDOPTS", "REPLAY", "STORY"}
+NARROWING = re.compile(
+    r"APPS|ARGS|FORMER|KUBECONFIG|MARKS|MEMBERS|ONLY|PYTEST_ADDOPTS|REPLAY|REQUESTS|STORY"
+    r"|KVTEST_(DIST|FORM|SEED|SERVER)|(KVOPERATOR|RAFT)_(REWRITE|SEEDS)"
+)
 
 
 class Pass(TypedDict):
@@ -111,6 +115,14 @@ def _shell(command: str, variables: Mapping[str, str], limit_s: float | None) ->
                     process.wait(STOP_S)
 
 
+def _departures() -> list[str]:
+    """What makes this run differ from a whole run of the last commit."""
+    if names := sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name)):
+        return names
+    changes = subprocess.check_output(["git", "status", "--porcelain", ":!.ci/nightly/passed.json"], cwd=ROOT)
+    return ["uncommitted changes"] if changes else []
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m nightly", description=__doc__)
     parser.add_argument("action", choices=["run", "draw", "list", "matrix", "packages"])
@@ -118,7 +130,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="the default is that of the recorded pass (SEED=)")
     parser.add_argument("--record", action="store_true", help="record the slices that pass (RECORD=1)")
     options = parser.parse_args()
-    if options.record and (names := sorted(filter(os.environ.get, NARROWING))):
+    if options.record and (names := _departures()):
         parser.error(f"a run with {', '.join(names)} can't be recorded")
     slices = select(read_parts(Path(__file__).with_name("parts.toml")), options.names)
     commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)[:8]

@@ -1,4 +1,4 @@
-# Runs every part of `make nightly` on a machine of its own, with new seeds.
+# Runs every part of `make nightly` on a machine of its own. The hunts get new seeds.
 name: Nightly
 
 on:

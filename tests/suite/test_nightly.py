@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -88,11 +89,21 @@ def test_a_slice_repeats_the_seed_of_its_pass(record: Path, tmp_path: Path) -> N
     assert first != second == repeated != given
 
 
-def test_a_narrowed_run_is_not_recorded() -> None:
+@pytest.mark.parametrize("name", ["ONLY", "FORMER", "RAFT_SEEDS"])
+def test_a_narrowed_run_is_not_recorded(name: str) -> None:
     command = [sys.executable, "-m", "nightly", "run", "setups", "--record"]
-    done = subprocess.run(command, cwd=ROOT / ".ci", env={"ONLY": "tls"}, capture_output=True, text=True)
+    done = subprocess.run(command, cwd=ROOT / ".ci", env={name: "1"}, capture_output=True, text=True)
     assert done.returncode == 2
-    assert "a run with ONLY can't be recorded" in done.stderr
+    assert f"a run with {name} can't be recorded" in done.stderr
+
+
+@pytest.mark.outside
+def test_a_run_of_uncommitted_code_is_not_recorded(tmp_path: Path) -> None:
+    shutil.copytree(ROOT / ".ci/nightly", tmp_path / ".ci/nightly")
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    command = [sys.executable, "-m", "nightly", "run", "--record"]
+    done = subprocess.run(command, cwd=tmp_path / ".ci", env={}, capture_output=True, text=True)
+    assert "a run with uncommitted changes can't be recorded" in done.stderr
 
 
 def test_a_part_that_takes_too_long_fails(record: Path, capsys: pytest.CaptureFixture[str]) -> None:
