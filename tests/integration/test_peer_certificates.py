@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -45,6 +46,10 @@ def stays_out(trio: ClusterProcesses, member: MemberProcess, reason: str) -> Non
         other.wait_serving()
 
 
+def has_logged_revocation(member: MemberProcess, message: str) -> bool:
+    return any(message in line and " revoked" in line for line in member.log_text.splitlines())
+
+
 def test_a_member_whose_certificate_was_revoked_is_refused(
     cluster: MakeCluster, authority: TestAuthority
 ) -> None:
@@ -54,8 +59,10 @@ def test_a_member_whose_certificate_was_revoked_is_refused(
     trio.start()
     revoked = trio[2]
     authority.revoke(certificates[revoked.name])
-    # Open connections stay. The list is checked for new ones.
-    assert revoked.http_get("/readyz")[0] == 200
+    for other in trio[0], trio[1]:
+        for line in "rejected connection on peer endpoint", "failed handshake with peer":
+            wait_until(partial(has_logged_revocation, other, line), what=f"{other.name} logs: {line}")
+    wait_until(lambda: revoked.http_get("/readyz", timeout_s=10)[0] == 503, what="the member is cut off")
     revoked.kill()
     revoked.start()
     revoked.wait_listening()

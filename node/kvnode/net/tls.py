@@ -14,12 +14,12 @@ from kvnode.net.tls_files import (
     file_stamp,
     read_certificates,
     read_key,
-    read_revoked,
     trusts_any,
 )
 from kvnode.net.tls_log import warn
 from kvnode.net.tls_names import common_name, describe, is_for, names_of, serves
 from kvnode.net.tls_openssl import accept_like_go
+from kvnode.net.tls_revocation import RevocationList
 
 __all__ = [
     "CertificateCheck",
@@ -305,12 +305,14 @@ class CertificateCheck:
 
     def __init__(self, config: TlsConfig) -> None:
         self._config = config
-        self._revoked = _RevocationList(config.crl_file) if config.crl_file is not None else None
+        self.revoked = RevocationList(config.crl_file) if config.crl_file is not None else None
 
     def refusal(self, certificate: Mapping[str, Any] | None) -> str:
         """Return why the certificate's owner is refused, or an empty text."""
-        if self._revoked is not None and certificate and (serial := self._revoked.find(certificate)):
-            return f"certificate serial {serial} revoked"
+        if self.revoked is not None and certificate:
+            self.revoked.refresh()
+            if reason := self.revoked.refusal(certificate):
+                return reason
         return _name_refusal(self._config, certificate)
 
 
@@ -335,34 +337,3 @@ def admits_certificates_of(peers: TlsConfig | None, clients: TlsConfig | None) -
     if peers.trusted_ca_file is None or clients.trusted_ca_file is None:
         return False
     return trusts_any(read_certificates(peers.trusted_ca_file), read_certificates(clients.trusted_ca_file))
-
-
-class _RevocationList:
-    """Serial numbers of revoked certificates, read again when the file changes."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._stamp = file_stamp((path,))
-        self._issuers = read_revoked(path)
-
-    def find(self, certificate: Mapping[str, Any]) -> str:
-        """Return the serial number of the certificate or of a CA in its chain, if that is revoked."""
-        try:
-            stamp = file_stamp((self._path,))
-            if stamp != self._stamp:
-                self._issuers = read_revoked(self._path)
-                self._stamp = stamp
-        except CertificateError as error:
-            # Keep the old list.  Newly revoked certificates are accepted until the file can be read again.
-            warn(
-                "keeping the old list of revoked certificates, because the new one can't be read", str(error)
-            )
-        serial: str = certificate.get("serialNumber", "0")
-        if int(serial, 16) in self._issuers:
-            return serial
-        for serial, issuer in certificate.get("issuers", ()):
-            # CAs that count from 1 use the same numbers, so a CA is revoked only by its own issuer's list.
-            revokers = self._issuers.get(int(serial, 16))
-            if revokers and {value for part in issuer for _, value in part} in revokers:
-                return serial
-        return ""

@@ -11,19 +11,22 @@ from typing import Any
 from kvnode.net.tls_files import has_issued
 from kvnode.net.tls_names import common_name
 
-__all__ = ["MAX_INTERMEDIATES", "ChainError", "checked_issuers"]
+__all__ = ["MAX_INTERMEDIATES", "ChainError", "Issuers", "checked_issuers", "issuers_above", "traced_issuers"]
 
 #: The most CAs between a certificate and the trusted one.
 MAX_INTERMEDIATES = 10
 #: The tag of a certificate's extensions, and how the basic constraints begin (RFC 5280 section 4).
 _EXTENSIONS, _BASIC_CONSTRAINTS = 0xA3, bytes.fromhex("0603551d13")
 
+#: The serial number and the issuer's name of each CA, in the form of ``ssl``.
+Issuers = tuple[tuple[str, Any], ...]
+
 
 class ChainError(Exception):
     """The message says why the other side's chain is refused."""
 
 
-def checked_issuers(connection: ssl.SSLObject) -> tuple[tuple[str, Any], ...]:
+def checked_issuers(connection: ssl.SSLObject) -> Issuers:
     """Return the serial number and the issuer of each CA in the other side's chain.
 
     Raises:
@@ -31,8 +34,7 @@ def checked_issuers(connection: ssl.SSLObject) -> tuple[tuple[str, Any], ...]:
     """
     if connection.session_reused:
         raise ChainError("the session was resumed, so its certificate was not checked against today's CAs")
-    # The public method needs Python 3.13, and doesn't decode the certificates.
-    chain: Sequence[Any] = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+    chain = _verified_chain(connection)
     issuers = [each.get_info() for each in chain[1:]]
     if len(issuers) > MAX_INTERMEDIATES + 1:
         raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
@@ -40,6 +42,45 @@ def checked_issuers(connection: ssl.SSLObject) -> tuple[tuple[str, Any], ...]:
         name = common_name(issuers[-1]) or ""
         raise ChainError(f"invalid CA certificate; it has no basic constraints (subject /CN={name})")
     return tuple((info["serialNumber"], info["issuer"]) for info in issuers)
+
+
+def issuers_above(connection: ssl.SSLObject) -> Issuers:
+    """Return the trusted CAs above the other side's chain, which OpenSSL ends at the first trusted one."""
+    last = ssl.PEM_cert_to_DER_cert(_verified_chain(connection)[-1].public_bytes())
+    trusted = frozenset(connection.context.get_ca_certs(binary_form=True))
+    return traced_issuers(last, frozenset(), trusted) or ()
+
+
+@lru_cache(maxsize=256)
+def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> Issuers | None:
+    """Follow the signatures above a certificate.  Return None if they lead to no trusted one.  All are DER.
+
+    The result has the CAs of every path, so that a client can't hide a revoked CA by sending another.
+
+    Raises:
+        ChainError: The other side has sent too many certificates.
+    """
+    if len(sent - trusted - {certificate}) > MAX_INTERMEDIATES + 1:
+        raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
+    chain = [certificate]
+    for below in chain:
+        if not has_issued(below, below):
+            candidates = trusted if below in trusted else trusted | sent
+            chain += [ca for ca in candidates.difference(chain) if has_issued(ca, below)]
+    return None if trusted.isdisjoint(chain) else tuple(map(_serial_and_issuer, chain[1:]))
+
+
+def _serial_and_issuer(der: bytes) -> tuple[str, Any]:
+    # Imported here, because the import takes a tenth of a second.
+    from cryptography import x509
+
+    ca = x509.load_der_x509_certificate(der)
+    return f"{ca.serial_number:X}", tuple(((part.oid.dotted_string, str(part.value)),) for part in ca.issuer)
+
+
+def _verified_chain(connection: ssl.SSLObject) -> Sequence[Any]:
+    # The public method needs Python 3.13, and doesn't decode the certificates.
+    return connection._sslobj.get_verified_chain()  # type: ignore[attr-defined, no-any-return]
 
 
 @lru_cache(maxsize=256)

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
-from kvnode.net.tls import DiallingContext
-from kvnode.net.tls_chain import ChainError, checked_issuers
+from kvnode.net.tls import CertificateCheck, DiallingContext
+from kvnode.net.tls_chain import ChainError, checked_issuers, issuers_above
 from kvnode.net.tls_log import explain, log_dial_failure, log_rejected
 from kvnode.net.tls_openssl import take_refused
 from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
@@ -48,6 +48,7 @@ class TlsStream:
         server_name: str | None = None,
         established: asyncio.Future[None] | None = None,
         endpoint: str = "client",
+        check: CertificateCheck | None = None,
     ) -> None:
         """Create the stream; the handshake begins once it is connected.
 
@@ -57,7 +58,12 @@ class TlsStream:
             server_name: For a client, the server's name or address.  None means that this side is the server.
             established: Receives the result of the handshake.
             endpoint: For a server's log, who is expected to connect: ``client`` or ``peer``.
+            check: What the protocol of a server checks callers with.  The stream ends if its list revokes the
+                other side's certificate later.  A client uses the check of its context.
         """
+        if isinstance(context, DiallingContext):
+            check = context.check
+        self._revoked = check.revoked if check is not None else None
         self._context = context
         self._server_name = server_name
         self._endpoint = endpoint
@@ -97,6 +103,7 @@ class TlsStream:
             self._log_unfinished(_CLOSED)
         self._is_closing = True
         self._stop_timer()
+        self._forget_certificate()
         self._fail(error or ConnectionResetError("connection lost during the TLS handshake"))
         if self._is_open:
             self._is_open = False
@@ -153,6 +160,7 @@ class TlsStream:
         self._stop_timer()
         self._send()
         self._is_open = True
+        self._watch_certificate()
         established = self._established
         if established is not None and not established.done():
             established.set_result(None)
@@ -166,6 +174,10 @@ class TlsStream:
             certificate: Any = self._tls.getpeercert()
             if certificate:
                 certificate["issuers"] = checked_issuers(self._tls)
+                if self._revoked is not None:
+                    certificate["issuers"] += issuers_above(self._tls)
+                    # A caller that is revoked already stays connected, so that the protocol can tell it why.
+                    self._revoked.refresh()
         except ChainError as refused:
             return f"certificate verify failed: {refused}"
         except (ValueError, ssl.SSLError) as error:
@@ -202,6 +214,21 @@ class TlsStream:
         established = self._established
         if established is not None and not established.done():
             established.set_exception(error)
+
+    # Revocation.
+
+    def _watch_certificate(self) -> None:
+        if self._revoked is not None and self._certificate:
+            self._revoked.watch(self, self._certificate, self._cut_off)
+
+    def _forget_certificate(self) -> None:
+        if self._revoked is not None:
+            self._revoked.forget(self)
+
+    def _cut_off(self, reason: str) -> None:
+        self._log(reason)
+        # An orderly close would wait for the other side to read.
+        self.abort()
 
     # Receiving.
 
@@ -310,6 +337,7 @@ class TlsStream:
 
     def detach(self) -> Any:
         """Send a close_notify, and return the transport below.  The caller must close that."""
+        self._forget_certificate()
         self._is_closing = True
         try:
             self._tls.unwrap()
@@ -368,19 +396,23 @@ class TlsStream:
 
 
 def accepting(
-    make: Callable[[], Any], context: ssl.SSLContext | None, plain: Callable[[], Any] | None = None
+    make: Callable[[], Any],
+    context: ssl.SSLContext | None,
+    plain: Callable[[], Any] | None = None,
+    check: CertificateCheck | None = None,
 ) -> Callable[[], Any]:
     """Return a factory for the protocols of clients: those of ``make``, over TLS if there is a context.
 
     With ``plain``, a client may also do without TLS, and then gets a protocol from there.
+    ``check`` is passed to ``TlsStream``.
     """
     if context is None:
         return lambda: OnlyPlain(make(), "client")
-    secure: Callable[[], Any] = partial(_over_tls, make, context)
+    secure: Callable[[], Any] = partial(_over_tls, make, context, check)
     if plain is None:
         return secure
     return partial(PlainOrTls, plain, secure)
 
 
-def _over_tls(make: Callable[[], Any], context: ssl.SSLContext) -> TlsStream:
-    return TlsStream(make(), context)
+def _over_tls(make: Callable[[], Any], context: ssl.SSLContext, check: CertificateCheck | None) -> TlsStream:
+    return TlsStream(make(), context, check=check)

@@ -99,7 +99,9 @@ class GrpcServer:
             self.stats.client(call.metadata.get(CLIENT_VERSION)).unary += 1
             begun_s = now_s()
             try:
-                answer = await counted(stats, call.made(method.handler, request))
+                answer = await counted(
+                    stats, self._until_revoked(context, call.made(method.handler, request))
+                )
             except KvError as error:
                 return await context.abort(_GRPC_CODES[error.code], error.message)
             finally:
@@ -120,7 +122,7 @@ class GrpcServer:
             call = _StreamCall(requests, context, self.stats, stats)
             self.stats.client(call.metadata.get(CLIENT_VERSION)).streams += 1
             try:
-                await counted(stats, method.handler(call))
+                await counted(stats, self._until_revoked(context, method.handler(call)))
             except asyncio.CancelledError:
                 call.is_cancelled = True
                 raise
@@ -144,11 +146,18 @@ class GrpcServer:
         async def check_and_serve(request: RequestT, context: Any) -> AnswerT:
             refusal = callers.refusal(context.auth_context())
             if refusal:
-                log_rejected("client", unquote(context.peer().partition(":")[2]), refusal)
+                log_rejected("client", _address(context), refusal)
                 await context.abort(grpc.StatusCode.UNAUTHENTICATED, refusal)
             return await serve(request, context)
 
         return check_and_serve
+
+    def _until_revoked(self, context: Any, serving: Awaitable[AnswerT]) -> Awaitable[AnswerT]:
+        """End the call if its certificate is revoked.  gRPC's core can't close a single connection."""
+        callers = self._callers
+        if callers is None or not callers.has_revocation_list:
+            return serving
+        return callers.until_revoked(context.auth_context(), _address(context), serving)
 
     def _credentials(self) -> grpc.ServerCredentials:
         tls = self._config.client_tls
@@ -156,11 +165,13 @@ class GrpcServer:
             raise ValueError("an https URL needs a certificate and key")  # NodeConfig refuses this
         files = CertificateFiles(tls)
         if tls.crl_file is not None or tls.allowed_hostnames or tls.allowed_common_names:
-            self._callers = CallerCheck(tls)
+            self._callers = self._callers or CallerCheck(tls)
 
         def configuration(
             contents: Any,
         ) -> grpc.ServerCertificateConfiguration:
+            if self._callers is not None:
+                self._callers.trust(contents.trusted_ca or b"")
             return grpc.ssl_server_certificate_configuration(
                 [(contents.key, contents.chain)], root_certificates=contents.trusted_ca
             )
@@ -174,6 +185,10 @@ class GrpcServer:
             fetch,  # type: ignore[arg-type]  # None means "no change" (grpc's reference), which the stubs omit
             require_client_authentication=files.wants_client_certificate,
         )
+
+
+def _address(context: aio.ServicerContext[bytes, bytes]) -> str:
+    return unquote(context.peer().partition(":")[2])
 
 
 def _options(config: NodeConfig) -> list[tuple[str, int]]:

@@ -157,7 +157,7 @@ class HttpServer:
 
         serve = self.serve_client if serves_clients else self._serve
         plain = partial(self._connection, serve, None) if allows_plain else None
-        connect = accepting(partial(self._connection, serve, check), context, plain)
+        connect = accepting(partial(self._connection, serve, check), context, plain, check)
         connect = charged(connect, self.memory, is_tls=context is not None)
         return await serve_on(url, connect, self._servers, opened=self._opened, reuse_port=self._reuse_port)
 

@@ -1,16 +1,23 @@
 """Certificates for gRPC's core, which needs their contents instead of an SSL context."""
 
-from collections.abc import Iterable, Mapping
+import asyncio
+from collections.abc import Awaitable, Iterable, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
+from kvnode import pem
+from kvnode.api.port import RpcError
 from kvnode.config.settings import TlsConfig, TlsVersion
 from kvnode.net.tls import CertificateCheck, CertificateError, file_stamp, require_trusted, server_context
+from kvnode.net.tls_chain import ChainError, traced_issuers
 from kvnode.net.tls_files import read_certificates, read_key
-from kvnode.net.tls_log import warn
+from kvnode.net.tls_log import log_rejected, warn
 from kvnode.net.tls_names import common_name, describe
+from kvnode.status import StatusCode
 
 __all__ = ["CallerCheck", "CertificateFiles", "Certificates", "caller_name"]
+
+AnswerT = TypeVar("AnswerT")
 
 
 class Certificates(NamedTuple):
@@ -26,6 +33,14 @@ class CallerCheck:
 
     def __init__(self, config: TlsConfig) -> None:
         self._check = CertificateCheck(config)
+        self.has_revocation_list = config.crl_file is not None
+        #: Each version of the CA file, newest first.  Connections outlast the version that admitted them.
+        self._trusted: tuple[frozenset[bytes], ...] = ()
+
+    def trust(self, content: bytes) -> None:
+        """Note the CAs that gRPC's core verifies new connections with.  Its threads call this too."""
+        newest = frozenset(pem.certificates_in(content))
+        self._trusted = (newest, *(older for older in self._trusted if older != newest))
 
     def refusal(self, security: Mapping[str, Iterable[bytes]]) -> str:
         """Return why a caller is refused, or an empty text.
@@ -36,9 +51,56 @@ class CallerCheck:
         if b"ssl" not in security.get("transport_security_type", ()):
             return ""  # an http URL, where nobody has a certificate
         try:
-            return self._check.refusal(_certificate(security))
+            return self._check.refusal(self._caller(security))
+        except ChainError as error:
+            return f"--rpc=grpcio can't check the client's CAs against the revocation list: {error}"
         except ValueError as error:
             return f"the client's certificate can't be read: {error}"
+
+    async def until_revoked(
+        self, security: Mapping[str, Iterable[bytes]], address: str, serving: Awaitable[AnswerT]
+    ) -> AnswerT:
+        """Await a call that ``refusal`` has just admitted.
+
+        Raises:
+            RpcError: The caller's certificate was revoked meanwhile, and the call was cancelled.
+        """
+        revoked, certificate = self._check.revoked, self._caller(security)
+        if revoked is None or certificate is None:
+            return await serving
+        limit, reason = asyncio.timeout(None), ""
+
+        def end(why: str) -> None:
+            nonlocal reason
+            reason = why
+            log_rejected("client", address, why)
+            limit.reschedule(0)
+
+        try:
+            async with limit:
+                revoked.watch(limit, certificate, end)
+                return await serving
+        except TimeoutError:
+            if not reason:
+                raise
+            raise RpcError(StatusCode.UNAUTHENTICATED, reason) from None
+        finally:
+            revoked.forget(limit)
+
+    def _caller(self, security: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] | None:
+        if self.has_revocation_list and (content := b"".join(security.get("x509_pem_cert", ()))):
+            return _with_issuers(content, b"".join(security.get("x509_pem_cert_chain", ())), self._trusted)
+        return _certificate(security)
+
+
+@lru_cache(maxsize=1000)
+def _with_issuers(content: bytes, chain: bytes, versions: tuple[frozenset[bytes], ...]) -> Mapping[str, Any]:
+    """Describe a certificate and its CAs.  gRPC's core tells what the client sent, not what it verified."""
+    certificate, sent = pem.certificates_in(content)[0], frozenset(pem.certificates_in(chain))
+    for trusted in versions:
+        if (issuers := traced_issuers(certificate, sent, trusted)) is not None:
+            return {**describe(content), "issuers": issuers}
+    raise ChainError("a CA in its chain is missing or can't be read; use --rpc=http2")
 
 
 def caller_name(security: Mapping[str, Iterable[bytes]]) -> str | None:

@@ -232,10 +232,11 @@ class PeerListener:
             protocol = OnlyPlain(connection, "peer")
         elif is_shared:
             protocol = PlainOrTls(
-                lambda: connection, partial(TlsStream, connection, context, None, None, "peer")
+                lambda: connection,
+                partial(TlsStream, connection, context, None, None, "peer", self._certificates),
             )
         else:
-            protocol = TlsStream(connection, context, endpoint="peer")
+            protocol = TlsStream(connection, context, endpoint="peer", check=self._certificates)
         self._unidentified[connection] = connection if context is None else protocol
         if len(self._unidentified) > MAX_UNIDENTIFIED:
             self._unidentified.pop(next(iter(self._unidentified))).abort()

@@ -138,7 +138,7 @@ class Http2Server(ConnectionHost):
                 check = CertificateCheck(tls)
 
         plain = partial(_UndecidedConnection, self, None) if allows_plain else None
-        connect = accepting(partial(_UndecidedConnection, self, check), context, plain)
+        connect = accepting(partial(_UndecidedConnection, self, check), context, plain, check)
         connect = charged(connect, self.memory, is_tls=context is not None)
         return await serve_on(
             url, connect, self._listeners, opened=self._opened, reuse_port=self._config.socket_reuse_port

@@ -1,0 +1,83 @@
+"""Finds revoked certificates, and ends the connections and calls that were opened with them."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from kvnode.net.tls_files import CertificateError, file_stamp, read_revoked
+from kvnode.net.tls_log import warn
+
+__all__ = ["RevocationList"]
+
+#: How often to look for a new list while connections or calls are open.
+POLL_S = 1.0
+
+
+class RevocationList:
+    """Serial numbers of revoked certificates, read again when the file changes."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._stamp = file_stamp((path,))
+        self._issuers = read_revoked(path)
+        self._watched: dict[object, tuple[Mapping[str, Any], Callable[[str], None]]] = {}
+        #: The keys in ``_watched`` that are older than the list, and haven't been compared with it yet.
+        self._unchecked: set[object] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def refresh(self) -> None:
+        """Read the file if it has changed."""
+        try:
+            stamp = file_stamp((self._path,))
+            if stamp != self._stamp:
+                self._issuers = read_revoked(self._path)
+                self._stamp = stamp
+                self._unchecked = set(self._watched)
+        except CertificateError as error:
+            # Keep the old list.  Newly revoked certificates are accepted until the file can be read again.
+            warn(
+                "keeping the old list of revoked certificates, because the new one can't be read", str(error)
+            )
+
+    def refusal(self, certificate: Mapping[str, Any]) -> str:
+        """Return a reason if the list that was last read names the certificate or a CA in its chain."""
+        serial = self._find(certificate)
+        return f"certificate serial {serial} revoked" if serial else ""
+
+    def watch(self, key: object, certificate: Mapping[str, Any], end: Callable[[str], None]) -> None:
+        """Call ``end`` with the reason if a later list revokes the certificate before ``forget(key)``."""
+        self._watched[key] = certificate, end
+        if self._timer is None:
+            self._poll_later()
+
+    def forget(self, key: object) -> None:
+        self._watched.pop(key, None)
+        self._unchecked.discard(key)
+        if not self._watched and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _poll_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
+
+    def _poll(self) -> None:
+        self._poll_later()
+        self.refresh()
+        while self._unchecked:
+            key = self._unchecked.pop()
+            certificate, end = self._watched[key]
+            if reason := self.refusal(certificate):
+                self.forget(key)
+                end(reason)
+
+    def _find(self, certificate: Mapping[str, Any]) -> str:
+        serial: str = certificate.get("serialNumber", "0")
+        if int(serial, 16) in self._issuers:
+            return serial
+        for serial, issuer in certificate.get("issuers", ()):
+            # CAs that count from 1 use the same numbers, so a CA is revoked only by its own issuer's list.
+            revokers = self._issuers.get(int(serial, 16))
+            if revokers and {value for part in issuer for _, value in part} in revokers:
+                return serial
+        return ""
