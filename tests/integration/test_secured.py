@@ -4,15 +4,17 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import grpc
 import pytest
 from kvclient import ConnectionFailedError, TlsConfig
 from kvclient.aio import Client
-from kvnode.pb.rpc_pb2 import PutRequest
+from kvnode.pb.rpc_pb2 import PutRequest, WatchCreateRequest, WatchRequest
 from kvnode.server.errors import ExitCode
 from kvtest.certificates import TestAuthority
+from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberFiles, MemberProcess
 from kvtest.workload import check_kept, equal_hashes, writing
 
@@ -135,12 +137,16 @@ def secured_for_clients(
     return member
 
 
-def put_as(member: MemberProcess, files: MemberFiles) -> grpc.StatusCode:
+def channel_as(member: MemberProcess, files: MemberFiles) -> grpc.Channel:
     credentials = grpc.ssl_channel_credentials(
         files.ca_file.read_bytes(), files.key_file.read_bytes(), files.cert_file.read_bytes()
     )
+    return grpc.secure_channel(member.client_url.partition("://")[2], credentials)
+
+
+def put_as(member: MemberProcess, files: MemberFiles) -> grpc.StatusCode:
     request = PutRequest(key=b"k", value=b"v").SerializeToString()
-    with grpc.secure_channel(member.client_url.partition("://")[2], credentials) as channel:
+    with channel_as(member, files) as channel:
         try:
             channel.unary_unary("/etcdserverpb.KV/Put")(request, timeout=60)
         except grpc.RpcError as error:
@@ -159,6 +165,48 @@ def test_a_client_whose_certificate_was_revoked_is_refused(
     authority.revoke(bad)
     assert put_as(member, bad) is not grpc.StatusCode.OK
     assert put_as(member, good) is grpc.StatusCode.OK
+
+
+def gateway_watch(port: int, files: MemberFiles, is_web_socket: bool) -> ssl.SSLSocket:
+    context = ssl.create_default_context(cafile=files.ca_file)
+    context.load_cert_chain(files.cert_file, files.key_file)
+    sock = context.wrap_socket(socket.create_connection(("127.0.0.1", port), 60), server_hostname="localhost")
+    body = b'{"create_request":{"key":"aw=="}}'
+    if is_web_socket:
+        sock.sendall(
+            b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+            b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+        )
+        assert sock.recv(4096).startswith(b"HTTP/1.1 101 ")
+        sock.sendall(bytes([0x81, 0x80 + len(body), 0, 0, 0, 0]) + body)
+    else:
+        head = b"POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body)
+        sock.sendall(head + body)
+    while b'"created"' not in (data := sock.recv(4096)):
+        assert data
+    return sock
+
+
+@pytest.mark.parametrize("rpc", ["http2", "grpcio"])
+def test_a_revocation_ends_watches_of_grpc_and_the_gateway(
+    cluster: Callable[..., ClusterProcesses], authority: TestAuthority, rpc: str
+) -> None:
+    own, watcher, port = authority.issue("crl-member"), authority.issue("watcher"), free_port()
+    flags = {"listen_client_http_urls": f"https://127.0.0.1:{port}"} if rpc == "grpcio" else {}
+    member = secured_for_clients(cluster, own, rpc=rpc, client_crl_file=str(authority.revoke()), **flags)
+    port = port if flags else int(member.client_url.rpartition(":")[2])
+    with channel_as(member, watcher) as channel, ExitStack() as stack:
+        sockets = [stack.enter_context(gateway_watch(port, watcher, kind)) for kind in (False, True)]
+        request = WatchRequest(create_request=WatchCreateRequest(key=b"k")).SerializeToString()
+        watch = channel.unary_stream("/etcdserverpb.Watch/Watch")(request, timeout=120)
+        next(watch)
+        authority.revoke(watcher)
+        assert watch.code().name == ("UNAUTHENTICATED" if rpc == "grpcio" else "UNAVAILABLE")
+        for sock in sockets:
+            with suppress(ConnectionResetError):
+                while data := sock.recv(4096):
+                    assert data.isspace()
+    assert put_as(member, own) is grpc.StatusCode.OK
 
 
 def test_only_clients_with_an_allowed_host_name_are_accepted(
