@@ -120,7 +120,8 @@ class ArchiverService:
         archiver = self._archiver = Archiver(self._client, archive, self._settings)
         archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
         jobs = [archiver.run(), self._follow_requests(archiver), self._survey.run(archiver.status)]
-        jobs += [self._survey.watch_standbys(), record_takeover(self._client, self._survey.marks)]
+        jobs.append(self._survey.watch_standbys())
+        jobs.append(record_takeover(self._client, self._survey.marks, archive.store))
         if self._settings.is_continuous:
             jobs.append(record_fences(self._client, archive.store, archiver.status))
         await until_one_fails(*jobs)

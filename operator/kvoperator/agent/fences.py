@@ -1,11 +1,13 @@
-"""Records in a cluster's archive whether a switch has stopped it. Restored data has no fence.
+"""Records in a cluster's archive why it takes no writes of its own. Restored data always takes writes.
 
-Each change adds an empty file, ``fences/1-up`` or ``fences/2-lifted``: a locked bucket deletes nothing.
+Each change adds an empty file, such as ``fences/1-up`` or ``fences/2-lifted``: a locked bucket deletes
+nothing.
 """
 
 import asyncio
 import re
 from contextlib import suppress
+from enum import StrEnum
 from functools import partial
 from typing import Final
 
@@ -17,27 +19,32 @@ from kvtools.changes.threads import in_thread
 from kvtools.migrate.fence import Fence, has_own_fence, needs_alarm
 from kvtools.stores import Store
 
-__all__ = ["fence_mark", "record_fences"]
+__all__ = ["Barrier", "record_fences"]
 
-_MARK: Final = re.compile(r"fences/(\d+)-(up|lifted)")
 _POLL_S: Final = 1.0
 
 
-def _last_mark(store: Store) -> tuple[int, bool]:
-    marks = (_MARK.fullmatch(file.name) for file in store.scan("fences"))
-    return max(((int(mark[1]), mark[2] == "up") for mark in marks if mark), default=(0, False))
+class Barrier(StrEnum):
+    """The values are the folders of the marks."""
 
+    FENCE = "fences"
+    """A switch has stopped the cluster."""
+    STANDBY = "standby"
+    """The cluster follows a source."""
 
-def fence_mark(store: Store) -> str:
-    """The URL of the file which says that the archive's cluster is fenced; empty if it isn't."""
-    number, is_up = _last_mark(store)
-    return store.url(f"fences/{number}-up") if is_up else ""
+    def mark(self, store: Store) -> str:
+        """The URL of the file which says that this barrier is up; empty if it isn't."""
+        number, is_up = self._last_mark(store)
+        return store.url(f"{self}/{number}-up") if is_up else ""
 
+    def record(self, store: Store, is_up: bool) -> None:
+        number, was_up = self._last_mark(store)
+        if is_up != was_up:
+            store.put(f"{self}/{number + 1}-{'up' if is_up else 'lifted'}", b"")
 
-def _record(store: Store, is_up: bool) -> None:
-    number, was_up = _last_mark(store)
-    if is_up != was_up:
-        store.put(f"fences/{number + 1}-{'up' if is_up else 'lifted'}", b"")
+    def _last_mark(self, store: Store) -> tuple[int, bool]:
+        marks = (re.fullmatch(rf"{self}/(\d+)-(up|lifted)", file.name) for file in store.scan(self.value))
+        return max(((int(mark[1]), mark[2] == "up") for mark in marks if mark), default=(0, False))
 
 
 async def _is_fenced(client: Client) -> bool:
@@ -50,6 +57,7 @@ async def record_fences(client: Client, store: Store, status: Status) -> None:
     while True:
         with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer
             if status.catalog is not None and (is_up := await _is_fenced(client)) != recorded:
-                await retry(status, "record of switches", partial(in_thread, partial(_record, store, is_up)))
+                record = partial(Barrier.FENCE.record, store, is_up)
+                await retry(status, "record of switches", partial(in_thread, record))
                 recorded = is_up
         await asyncio.sleep(_POLL_S)

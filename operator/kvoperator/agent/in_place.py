@@ -85,7 +85,7 @@ def prepare(
         listing = Listing(store)
         history = _choose(listing, cluster_id, point, name)
         with final_state(data_dir) as state:
-            _require_unfenced(state)
+            _require_writable(state)
             header = read_snapshot_header(state.engine, identity.member_id)
             wanted = replace(point, allows_earlier_users=True)
             result = restore_as_successor(listing, history, wanted, staging, arguments, header.revision)
@@ -98,13 +98,15 @@ def prepare(
     return beside_data(arguments, lambda beside: create_directory(beside, restore))
 
 
-def _require_unfenced(state: Applier) -> None:
+def _require_writable(state: Applier) -> None:
     """A switch may have come after the operator's own check. Below feature level 2, its fence is an alarm."""
     if state.following.state.fenced_by or (state.is_corrupt and not state.following.has_level_2):
         raise AgentError(
             "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
             "writes. Otherwise run `kvctl alarm disarm` first"
         )
+    if state.following.is_on:  # the operator doesn't know of `kvctl migrate`
+        raise AgentError("the cluster follows another one, so both would take writes. Promote it first")
 
 
 def _choose(listing: Listing, cluster_id: int, point: Point, name: str | None) -> History:

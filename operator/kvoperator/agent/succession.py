@@ -10,7 +10,7 @@ from kvtools.stores import Store
 
 from kvoperator.agent.archives import History, Listing, choices
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.fences import fence_mark
+from kvoperator.agent.fences import Barrier
 
 __all__ = ["first_revision", "left_behind", "newest_history", "quiet_listing", "require_unchanged"]
 
@@ -63,10 +63,16 @@ def newest_history(listing: Listing, ignored: Collection[str]) -> History | None
             )
         return None
     newest = found[0]
-    if mark := fence_mark(newest.archive(None).store):
+    if mark := Barrier.FENCE.mark(newest.archive(None).store):
         raise AgentError(
             f"cluster {newest.folder} was switched to a standby, so both would take writes. To go back to "
             f"the data before the switch, stop that standby for good, and delete {mark}"
+        )
+    if mark := Barrier.STANDBY.mark(newest.archive(None).store):
+        raise AgentError(
+            f"cluster {newest.folder} still followed its source, so both would take writes. To follow again, "
+            "create a KVCluster with spec.follow. If the source has stopped for good, create one with "
+            f"spec.bootstrap.restore, or delete {mark}"
         )
     predecessors = listing.predecessors(newest.catalog.cluster_id)
     if not newest.catalog.snapshots:

@@ -19,9 +19,10 @@ from kvclient.follow import control
 from kvclient.follow.errors import FollowError
 from kvnode.pb.follow_pb2 import FollowState
 from kvtools.changes.threads import in_thread
-from kvtools.stores import DeniedError, StoreError, StoreOptions, open_store
+from kvtools.stores import DeniedError, Store, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
+from kvoperator.agent.fences import Barrier
 from kvoperator.model.standbys import ANNOTATION_IGNORED_STANDBYS, source_digest
 
 __all__ = ["Standbys", "TakeoverMarks", "record_takeover"]
@@ -77,21 +78,25 @@ class Standbys:
             )
 
 
-async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
-    """Work until cancelled."""
-    recorded = 0
+async def record_takeover(client: Client, marks: TakeoverMarks, store: Store) -> None:
+    """Work until cancelled. Up to the takeover, the archive in ``store`` is marked as a standby's."""
+    recorded, was_standby = 0, None
     while True:
         pause_s = _POLL_S
         with suppress(KvClientError):  # the other jobs report a cluster that doesn't answer
             try:
                 state = (await control.status(client)).state
+                is_standby = state.phase in (FollowState.FILLING, FollowState.FOLLOWING)
+                if state.phase != FollowState.NONE and is_standby != was_standby:
+                    await in_thread(partial(Barrier.STANDBY.record, store, is_standby))
+                    was_standby = is_standby
                 if state.phase == FollowState.SWITCHED and state.source_id != recorded:
                     await in_thread(partial(marks.add, state.source_id))
                     recorded = state.source_id
-                pause_s = _POLL_S if state.phase in (FollowState.FILLING, FollowState.FOLLOWING) else _IDLE_S
+                pause_s = _POLL_S if is_standby else _IDLE_S
             except FollowError:  # members of version 0.1.0
                 pause_s = _IDLE_S
             except StoreError as error:
-                logger.warning("can't record the promotion for the source's autoRestore: %s", error)
+                logger.warning("can't record for autoRestore whether the cluster is promoted: %s", error)
                 pause_s = _IDLE_S
         await asyncio.sleep(pause_s)

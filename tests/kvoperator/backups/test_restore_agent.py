@@ -159,6 +159,9 @@ class Site:
             with suppress(asyncio.CancelledError):
                 await task
 
+    async def noted(self, mark: str) -> None:
+        await asyncio.to_thread(wait_until, (self.archives / self.cluster_id / mark).exists, what="noted")
+
     async def live(self, *values: str) -> ArchiverReport:
         async with self.serving() as client, self.archiving(client) as report:
             for value in values:
@@ -239,15 +242,11 @@ async def test_a_store_in_doubt_is_not_an_empty_one(site: Site, monkeypatch: pyt
 
 @pytest.mark.parametrize("level", ["1", "2"])
 async def test_no_restore_lifts_the_fence_of_a_switch(site: Site, level: str) -> None:
-    async def noted(name: str) -> None:
-        mark = site.archives / site.cluster_id / "fences" / name
-        await asyncio.to_thread(wait_until, mark.exists, what="noted")
-
     site.member.flags["max-feature-level"] = level
     async with site.serving() as client, site.archiving(client):
         await client.put("key", "old")
         await Fence(client, 7).put_up("http://standby:2379")
-        await noted("1-up")
+        await site.noted("fences/1-up")
     in_place, fenced = site.step(Phase.PREPARING, revision=2), site.member
     site.lose()
     results = in_place, site.step(Phase.PREPARING), site.newest()
@@ -259,7 +258,7 @@ async def test_no_restore_lifts_the_fence_of_a_switch(site: Site, level: str) ->
     await asyncio.to_thread(wait_until, lambda: fenced.passes("/health?exclude=CORRUPT"), what="serves")
     async with site.client() as client, site.archiving(client):
         await Fence(client, 7, {7}).lift()
-        await noted("2-lifted")
+        await site.noted("fences/2-lifted")
     site.lose()
     assert site.newest()["revision"]
 
@@ -371,6 +370,35 @@ async def test_an_archiver_looks_for_a_successor_after_a_silence(
         )
 
 
+async def make_standby(client: Client, source_id: int) -> None:
+    wanted = FollowState(source_id=source_id, follower=1, attempt=1)
+    await control.step(client, FollowRequest(step=FollowRequest.ATTACH, attach=wanted))
+    await control.step(client, FollowRequest(step=FollowRequest.END_FILL, attempt=1, revision=1))
+
+
+async def test_no_restore_promotes_a_standby(site: Site) -> None:
+    """The operator may not know that it was one: its KVCluster can be lost too."""
+    async with site.serving() as client:
+        await make_standby(client, 7)
+        async with site.archiving(client):
+            await site.noted("standby/1-up")
+    in_place, standby = site.step(Phase.PREPARING, revision=1), site.member
+    site.lose()
+    results = in_place, site.step(Phase.PREPARING), site.newest()
+    assert ["both would take writes" in one.get("error", "") for one in results] == [True] * 3, results
+    assert site.bootstrap(site.cluster_id)["revision"]  # as the error advises
+
+    site.member = standby
+    async with site.serving() as client:
+        await control.force_switch(client)
+        await client.put("key", "own")
+        async with site.archiving(client) as report:
+            await site.noted("standby/2-lifted")
+    assert site.step(Phase.PREPARING, revision=report.latest_revision)["revision"]
+    site.lose()
+    assert site.newest()["revision"]
+
+
 async def test_a_forced_switch_keeps_the_source_from_coming_back(site: Site) -> None:
     await site.live("old")
     source_id, archives = int(site.cluster_id, 16), site.archives
@@ -381,9 +409,7 @@ async def test_a_forced_switch_keeps_the_source_from_coming_back(site: Site) -> 
     # Now the operator sees only a stranger's standby, and the target alone knows of this one.
     site.standbys, site.archives = {"takeovers": [Takeover(1, "other/one")]}, site.folder / "apps/standby"
     async with site.serving() as client:
-        wanted = FollowState(source_id=source_id, follower=1, attempt=1)
-        await control.step(client, FollowRequest(step=FollowRequest.ATTACH, attach=wanted))
-        await control.step(client, FollowRequest(step=FollowRequest.END_FILL, attempt=1, revision=1))
+        await make_standby(client, source_id)
         await control.force_switch(client)
         async with site.archiving(client):
             mark = site.folder / f"_takeovers/{source_id:x}/apps/standby"
