@@ -7,7 +7,7 @@ import pytest
 from cryptography import x509
 from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, SECRETS
 from kvoperator.model import names
-from kvtest.operator.mistakes import annotate, identities, pod_uids, settled, the_cluster, turns
+from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import CRASHING_VERSION, NAMESPACE, World
 
 MONTH_S = 30 * 86400
@@ -113,6 +113,20 @@ async def test_the_only_copy_of_the_data_does_not_go_with_its_pod() -> None:
     await turns(world, 5)
     assert world.healthy_ids()
     assert "its data would be lost" in world.condition("Hibernated")["message"]
+
+
+async def test_a_cluster_that_can_neither_sleep_nor_serve_says_what_to_do() -> None:
+    world = await settled()
+    for name in ("demo-0", "demo-1"):
+        lose_node(world, name)
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
+    world.change_spec({"hibernated": True})
+    await turns(world, 5, seconds=30)
+    assert world.condition("Ready")["reason"] == "QuorumLost"
+    assert "unset spec.hibernated" in world.condition("Ready")["message"]
+    world.change_spec({"hibernated": False})
+    await turns(world, 1)
+    assert world.status()["advice"]["recoverFrom"] == "demo-2"
 
 
 async def test_certificates_are_renewed_during_sleep() -> None:

@@ -23,7 +23,7 @@ from kvtest.operator.mistakes import (
     turns,
 )
 from kvtest.operator.seeds import sampled
-from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, World
+from kvtest.operator.world import CRASHING_VERSION, HANGING_VERSION, NAME, NAMESPACE, World
 
 
 async def test_no_member_continues_alone_while_the_others_were_only_scaled_down() -> None:
@@ -200,6 +200,19 @@ async def test_a_broken_image_can_be_corrected_during_a_recovery() -> None:
     assert world.status()["operation"]["type"] == "Recover"
     assert "this image is broken" in world.condition("Progressing")["message"]
     await recover(administrator)
+
+
+async def test_an_image_that_hangs_can_be_corrected_during_a_recovery() -> None:
+    world = await settled(1)
+    before = identities(world)
+    world.change_spec({"version": HANGING_VERSION, "upgrade": {"forceVersion": HANGING_VERSION}})
+    await turns(world, 15, seconds=10)
+    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-0")
+    await turns(world, 15, seconds=10)
+    assert world.status()["operation"]["type"] == "Recover"
+    world.change_spec({"version": "2"})
+    await world.settle()
+    assert identities(world) == before
 
 
 async def test_a_learner_added_by_hand_does_not_end_a_recovery() -> None:

@@ -213,7 +213,7 @@ def recovery_hint(context: Context) -> str:
             "on port 2380: NetworkPolicies, DNS, peer certificates"
         )
     if recovery_advice(context) is None:
-        return hint
+        return f"{hint}. For advice, unset spec.hibernated" if context.spec.is_hibernated else hint
     command = context.command_to_annotate(ANNOTATION_RECOVER_FROM, best)
     return (
         f"{hint}. {_applied_text(context)}. If the other members are lost for good, make sure that they no "

@@ -5,6 +5,7 @@ that restarts for another reason keeps its version, and going back is an ordinar
 """
 
 import json
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -123,29 +124,29 @@ def watch(context: Context) -> Decision | None:
         learners = (context.observed.pod(n) for n, one in context.view.by_ordinal.items() if one.is_learner)
         stuck = [pod.ordinal for pod in learners if pod is not None and _is_broken(pod)]
         return prepare(context) if stuck and not not_serving(context, besides=stuck) else None
-    if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
-        if is_forced or any(map(_is_broken, context.observed.pods)):
-            return _skip_checks(context, upgrade)
-    elif upgrade.phase is not UpgradePhase.REFUSED:
-        return _replace_hung_pod(context, upgrade)
-    return None
+    return _without_quorum(context, upgrade, context.observed.pods)
 
 
 def unblock_recovery(context: Context) -> Decision | None:
-    """An upgrade waits for a recovery, unless the chosen member can't start with the old image."""
+    """An upgrade waits for a recovery, unless the chosen member can't serve with its image."""
     upgrade, operation = context.upgrade, context.operation
-    if upgrade is None or upgrade.phase not in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
-        return None
-    if operation is None or operation.type is not OperationType.RECOVER:
+    if upgrade is None or operation is None or operation.type is not OperationType.RECOVER:
         return None
     chosen = context.observed.pod(operation.ordinal)
-    is_stuck = context.view.membership is None and chosen is not None and _is_broken(chosen)
-    return _skip_checks(context, upgrade) if is_stuck else None
+    if chosen is None or context.view.membership is not None:
+        return None
+    return _without_quorum(context, upgrade, [chosen])
 
 
-def _skip_checks(context: Context, upgrade: Upgrade) -> Decision:
-    message = "without a quorum, nothing was checked and no snapshot was taken"
-    return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
+def _without_quorum(context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]) -> Decision | None:
+    """Let the wanted image reach ``pods``, if their present one may be the cause."""
+    if upgrade.phase in (UpgradePhase.CHECKING, UpgradePhase.SNAPSHOTTING):
+        if _is_forced(context.spec, upgrade) or any(map(_is_broken, pods)):
+            message = "without a quorum, nothing was checked and no snapshot was taken"
+            return _enter(context, replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=message))
+    elif upgrade.phase is not UpgradePhase.REFUSED:
+        return _replace_hung_pod(context, upgrade, pods)
+    return None
 
 
 def prepare(context: Context) -> Decision | None:
@@ -258,12 +259,12 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
     return f"{pod.name} did not serve within {deadline_s:.0f} s{detail}" if is_late else ""
 
 
-def _replace_hung_pod(context: Context, upgrade: Upgrade) -> Decision | None:
+def _replace_hung_pod(context: Context, upgrade: Upgrade, pods: Sequence[ObservedPod]) -> Decision | None:
     """Without a quorum there is no rollout, and a member that runs but doesn't serve would stay for good."""
     wanted = node_image(context.spec.image, context.images.node)
     good_versions = (version_of(upgrade.old_image), version_of(wanted))
     is_forced = _is_forced(context.spec, upgrade)
-    for pod in context.observed.pods:
+    for pod in pods:
         if pod.is_terminating or not context.is_outdated(pod) or holds_deleted_volume(context, pod):
             continue
         has_bad_image = is_forced or version_of(pod.image) not in good_versions
