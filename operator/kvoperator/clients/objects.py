@@ -7,6 +7,7 @@ from typing import Any, Final
 from kvoperator.clients.pod_state import PodState
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names, restore
+from kvoperator.model.follow import ANNOTATION_HAS_FOLLOWED
 from kvoperator.model.observed import (
     LABEL_ZONE,
     ClusterId,
@@ -152,6 +153,7 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         member_id=MemberId(member_id) if member_id is not None else None,
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,
         forced_member=annotations.get(names.ANNOTATION_FORCED_MEMBER, ""),
+        has_followed=ANNOTATION_HAS_FOLLOWED in annotations,
         home=annotations.get(names.ANNOTATION_HOME),
         restore=restore.parse_progress(annotations.get(restore.ANNOTATION_RESTORE)),
         cluster_name=labels.get(names.LABEL_CLUSTER),

@@ -11,6 +11,7 @@ from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.status import PreviousStatus, from_timestamp
 
 __all__ = [
+    "ANNOTATION_HAS_FOLLOWED",
     "FOLLOWER_CONTAINER",
     "FOLLOW_CONDITION",
     "LABEL_FOLLOWER_OF",
@@ -27,6 +28,8 @@ __all__ = [
     "read_follow",
 ]
 
+ANNOTATION_HAS_FOLLOWED: Final = f"{GROUP}/has-followed"
+"""On a volume claim: its cluster is or was a standby. Only the members know which."""
 FOLLOW_CONDITION: Final = "Following"
 FOLLOWER_CONTAINER: Final = "follower"
 LABEL_FOLLOWER_OF: Final = f"{GROUP}/follower-of"

@@ -178,6 +178,7 @@ class ObservedClaim:
     """The cluster of that member."""
     forced_member: str = ""
     """If a recovery has given this volume up: the member that continues alone."""
+    has_followed: bool = False
     home: str | None = None
     """Where the members in its data are; see `cluster.plan.origin`."""
     cluster_name: str | None = None

@@ -139,22 +139,41 @@ async def test_refused_requests_stop_no_pod() -> None:
     assert pod_uids(world) == before
 
 
+async def without_spec_follow(world: RestoringWorld) -> None:
+    """The API server refuses to remove it before the promotion, so GitOps replaces the KVCluster."""
+    await turns(world, 3)
+    world.change_spec({"follow": None, "backup": AUTO})
+    world.kube.remove(CLUSTERS, former := the_cluster(world))
+    world.kube.put(CLUSTERS, {key: one for key, one in former.items() if key != "status"})
+    await turns(world, 20, seconds=3)
+
+
 async def test_a_standby_is_not_restored_even_without_spec_follow() -> None:
     """Otherwise it would take writes while its source does too."""
-    world = await running(backup=BACKUP, follow=FOLLOW)
-    world.change_spec({"follow": None})
+    world = await running(1, backup=BACKUP, follow=FOLLOW)
+    await without_spec_follow(world)
+    assert world.condition("Ready")["reason"] == "FollowRemoved"
     world.ask_for_restore()
-    await turns(world, 10)
+    await turns(world, 2)
     assert "promote it first" in shown(world).get("error", "")
-
-
-async def test_a_standby_does_not_restore_itself() -> None:
-    world = await running(backup=BACKUP, follow=FOLLOW)
-    world.change_spec({"follow": None, "backup": AUTO})
-    await turns(world, 10)
+    world.change_spec({"follow": {**FOLLOW, "promote": "Switch"}, "backup": BACKUP})
+    await turns(world, 12, seconds=3)
+    await without_spec_follow(world)
+    assert (world.condition("Ready")["reason"], world.status()["follow"]["phase"]) == ("AllGood", "Promoted")
     lose_volumes(world)
-    await turns(world, 40, seconds=10)
-    assert (world.swaps, shown(world), world.condition("Ready")["status"]) == (0, {}, "False")
+    await turns(world, 3, seconds=30)
+    await until(world, "Restored")
+
+
+@pytest.mark.parametrize("has_follow", [True, False])
+async def test_a_standby_without_volumes_is_not_restored_and_says_what_to_do(has_follow: bool) -> None:
+    world = await running(1, backup=BACKUP, follow=FOLLOW)
+    if not has_follow:
+        await without_spec_follow(world)
+    lose_volumes(world)
+    await turns(world, 20, seconds=10)
+    assert (world.swaps, shown(world), world.condition("Ready")["reason"]) == (0, {}, "VolumesMissing")
+    assert "another name and spec.follow" in world.condition("Ready")["message"]
 
 
 async def test_a_cluster_that_loses_all_volumes_waits_for_its_bucket_and_comes_back() -> None:

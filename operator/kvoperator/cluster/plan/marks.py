@@ -7,10 +7,11 @@ from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model import names
 from kvoperator.model.actions import PatchClaim, PatchPod
 from kvoperator.model.age import age_annotations
+from kvoperator.model.follow import ANNOTATION_HAS_FOLLOWED
 from kvoperator.model.observed import Role, hex_id
 from kvoperator.model.readers import everyone_labels
 
-__all__ = ["label_pods", "mark_claims"]
+__all__ = ["label_pods", "mark_claims", "mark_standby"]
 
 
 def label_pods(context: Context) -> Decision | None:
@@ -76,6 +77,18 @@ def mark_claims(context: Context) -> Decision | None:
             )
             if not context.is_futile(action):
                 return act(action, f"marking volume claim {claim.name}")
+    return None
+
+
+def mark_standby(context: Context) -> Decision | None:
+    """Otherwise a new KVCluster without `spec.follow` would take a standby for a cluster of its own."""
+    if context.spec.follow is None and "follow" not in context.observed.status.sections:
+        return None
+    annotations = {ANNOTATION_HAS_FOLLOWED: "true"}
+    for claim in context.own_claims:
+        action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
+        if not (claim.has_followed or context.is_futile(action)):
+            return act(action, f"marking volume claim {claim.name}")
     return None
 
 

@@ -27,6 +27,7 @@ from kvoperator.cluster.plan import (
     pods,
     recovery,
     repair,
+    restore_request,
     rollout,
     storage,
     upgrade,
@@ -102,9 +103,9 @@ def _stop_when_paused(context: Context) -> Decision | None:
     return wait(message, reason=Reason.PAUSED)
 
 
-def _mark_homes(context: Context) -> Decision | None:
-    """Only a later backup needs these marks, so the cluster is as specified without them."""
-    marking = origin.mark_homes(context)
+def _mark_for_later(context: Context) -> Decision | None:
+    """Only a later KVCluster needs these marks, so the cluster is as specified without them."""
+    marking = origin.mark_homes(context) or marks.mark_standby(context)
     return marking and replace(_SETTLED, action=marking.action, requeue_after_s=marking.requeue_after_s)
 
 
@@ -139,6 +140,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     upgrade.unblock_recovery,
     recovery.recover,
     upgrade.watch,
+    restore_request.report_lost_standby,
     # All rules below need the member list.
     _wait_for_members,
     # Volumes grow first, because a new member may need the space.
@@ -163,7 +165,7 @@ _RULES: Final[tuple[_Rule, ...]] = (
     rollout.roll_out,
     upgrade.conclude,
     peer_urls.wait_for_next_step,
-    _mark_homes,
+    _mark_for_later,
 )
 
 _SETTLED: Final = Decision(

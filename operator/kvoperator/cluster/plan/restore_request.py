@@ -5,17 +5,18 @@ Unlike other requests, this annotation is never removed, because GitOps might pu
 
 from typing import Final
 
-from kvoperator.cluster.plan.decision import START_S, Context
+from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
 from kvoperator.manifests.images import is_first_version
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.manifests.workload import STATE_EXISTING
+from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import ANNOTATION_RESTORE, Failure, Phase, parse_request
 from kvoperator.model.status import from_timestamp
 
-__all__ = ["has_lost_volumes", "new_request", "refusal"]
+__all__ = ["has_lost_volumes", "new_request", "refusal", "report_lost_standby"]
 
 _MAX_VALIDITY_S: Final = 86400
 
@@ -61,7 +62,7 @@ def refusal(context: Context, text: str) -> str:
 
 
 def has_lost_volumes(context: Context) -> bool:
-    """Whether `backup.autoRestore` applies to a founded cluster: no member has run on any of its volumes."""
+    """Whether `backup.autoRestore` applies to a founded cluster."""
     spec, observed, last = context.spec, context.observed, context.observed.last_restore
     if spec.backup is None or not spec.backup.restores_itself or spec.is_hibernated:
         return False
@@ -69,6 +70,24 @@ def has_lost_volumes(context: Context) -> bool:
         return False  # it would take writes while its source does too
     if last is not None and last.phase is Phase.FAILED and last.result.get("code") == Failure.HAS_DATA:
         return False
+    return _has_only_new_volumes(context)
+
+
+def report_lost_standby(context: Context) -> Decision | None:
+    """The advice deletes nothing, because volumes that have lost their marks look new too."""
+    if not (is_following(context.spec.follow, context.observed.status) and _has_only_new_volumes(context)):
+        return None
+    message = (
+        "this standby has lost all its volumes. It isn't restored, because its source may still take writes. "
+        "Create a KVCluster with another name and spec.follow. If the source is gone or out of date, give it "
+        "spec.bootstrap.restore with a backup instead. Then delete this one"
+    )
+    return wait(message, reason=Reason.VOLUMES_MISSING)
+
+
+def _has_only_new_volumes(context: Context) -> bool:
+    """Whether the cluster was founded, but no member has run on any of its present volumes."""
+    observed = context.observed
     return (
         context.initial_state == STATE_EXISTING
         and context.unavailable_s >= START_S

@@ -1,4 +1,4 @@
-"""The entry of this lane in the table. It makes no request for a cluster that follows nothing."""
+"""The entry of this lane in the table. It makes no request for a cluster that has never followed."""
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
@@ -24,7 +24,14 @@ from kvoperator.manifests.follower import TLS_OPTIONS
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model import names
 from kvoperator.model.auth import ROOT
-from kvoperator.model.follow import FOLLOWER_CONTAINER, FollowReason, FollowReport, FollowSpec, follower_name
+from kvoperator.model.follow import (
+    FOLLOWER_CONTAINER,
+    FollowReason,
+    FollowReport,
+    FollowSpec,
+    Stage,
+    follower_name,
+)
 
 __all__ = ["LANE"]
 
@@ -45,7 +52,7 @@ _LOOK_AGAIN_S: Final[dict[str, float]] = {
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     old = next((one for one in context.observed.status.conditions if one.type in LANE.conditions), None)
-    if context.spec.follow is None and old is None:
+    if context.spec.follow is None and old is None and not await _is_forgotten(context, tools):
         return Proposal()
     if old is not None and old.reason in (FollowReason.FOLLOWER_FAILED, FollowReason.INTERRUPTED):
         tools.cache.forget_secrets(context.observed.namespace)  # the user may be correcting one
@@ -57,6 +64,14 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
         sections={"follow": shown.status},
         requeue_after_s=inf if shown.condition is None else _LOOK_AGAIN_S.get(shown.condition.reason, inf),
     )
+
+
+async def _is_forgotten(context: Context, tools: Tools) -> bool:
+    """Whether the members follow or were promoted, but the status that said so is lost."""
+    if plan.status_before(context) or not any(claim.has_followed for claim in context.own_claims):
+        return False
+    report = await _ask_members(context, tools)
+    return report is not None and report.stage not in (Stage.NONE, Stage.UNSUPPORTED)
 
 
 async def _observe(context: Context, tools: Tools) -> plan.Found:
