@@ -17,6 +17,7 @@ from typing import Final, NoReturn, TypeVar
 
 from google.protobuf.message import Message
 from grpc import aio
+from kvnode.backoff import Backoff
 from kvnode.status import StatusCode
 
 from kvclient.channel import Connection, ConnectionOptions, is_cancelled
@@ -152,7 +153,7 @@ class Connections:
         deadline_s = loop.time() + timeout_s
         start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
         is_read = method.is_read if is_read is None else is_read
-        backoff_s = _FIRST_BACKOFF_S
+        backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         answers: list[KvClientError] = []
         while True:
             order = self._order() if endpoint is None else [self.named(endpoint)]
@@ -181,15 +182,14 @@ class Connections:
             if not answers:
                 if endpoint is None and self._has_moved(order):
                     continue
-                if not may_be_starting(failures) or loop.time() + backoff_s >= start_deadline_s:
+                if not may_be_starting(failures) or loop.time() + backoff.pause_s >= start_deadline_s:
                     raise _merged(failures)
-                deadline_s += backoff_s
-            elif loop.time() + backoff_s >= deadline_s or (
+                deadline_s += backoff.pause_s
+            elif loop.time() + backoff.pause_s >= deadline_s or (
                 endpoint is not None and not was_refused(answers[-1].text)
             ):
                 raise answers[-1]
-            await asyncio.sleep(backoff_s)
-            backoff_s = min(2 * backoff_s, _MAX_BACKOFF_S)
+            await asyncio.sleep(backoff.take_s())
 
     async def channel(
         self, stack: AsyncExitStack, endpoint: str | None = None, *, drop: DropStream | None = None

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from grpc import aio
+from kvnode.backoff import Backoff
 from kvnode.pb import kv_pb2, rpc_pb2
 from kvnode.status import StatusCode
 
@@ -242,7 +243,7 @@ class Watcher:
             self.next_revision = await HistoryCalls(self._connections).first_revision_since(self._since)
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._connections.timeout_s
-        backoff_s = _FIRST_BACKOFF_S
+        backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
         renewals = _TOKEN_RENEWALS
         token = ""
         while True:
@@ -269,8 +270,7 @@ class Watcher:
                 logger.debug(
                     "watch not established", extra={"reason": error.text, "endpoint": error.endpoint}
                 )
-            await asyncio.sleep(backoff_s)
-            backoff_s = min(2 * backoff_s, _MAX_BACKOFF_S)
+            await asyncio.sleep(backoff.take_s())
 
     async def _open(self, token: str) -> None:
         channel, self.endpoint = await self._connections.channel(self._stack, drop=self._drop)

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from kvnode.backoff import Backoff
 from kvnode.server.errors import StartError
 from kvnode.status import KvError
 from kvnode.storage.errors import StorageClosedError, StorageError
@@ -64,7 +65,7 @@ async def supervised(name: str, job: Job, on_fatal: Callable[[BaseException], No
     ``on_fatal`` gets errors that must end the member; None for a job that has nothing to do with the disk.
     """
     now_s = asyncio.get_running_loop().time
-    pause_s = FIRST_PAUSE_S
+    backoff = Backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
     while True:
         begun_s = now_s()
         try:
@@ -72,13 +73,12 @@ async def supervised(name: str, job: Job, on_fatal: Callable[[BaseException], No
             return
         except Exception as error:
             if now_s() - begun_s > LONGEST_PAUSE_S:
-                pause_s = FIRST_PAUSE_S
+                backoff.reset()
             if isinstance(error, KvError | StorageClosedError):  # closed: a snapshot has replaced the state
-                log.warning("%s failed; retrying in %g s: %s", name, pause_s, error)
+                log.warning("%s failed; retrying in %g s: %s", name, backoff.pause_s, error)
             elif on_fatal is not None and isinstance(error, StorageError | StartError):
                 on_fatal(error)
                 return
             else:
-                log.exception("%s failed; retrying in %g s", name, pause_s)
-        await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+                log.exception("%s failed; retrying in %g s", name, backoff.pause_s)
+        await asyncio.sleep(backoff.take_s())

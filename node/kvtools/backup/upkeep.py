@@ -5,6 +5,8 @@ import logging
 import time
 from typing import Final
 
+from kvnode.backoff import Backoff
+
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog
 from kvtools.backup.status import FAILURES, Settings, Status
@@ -37,7 +39,7 @@ class Upkeep:
         """Work until cancelled.  A failed deletion is repeated after the next snapshot or proof."""
         settings, status = self._settings, self._status
         is_unproven = status.snapshot is not None and status.proven_ms < status.snapshot.time_ms
-        retry_at_s, retry_s = 0.0, _FIRST_RETRY_S
+        retry_at_s, backoff = 0.0, Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
         while True:
             is_new = self.has_new_snapshot.is_set()
             self.has_new_snapshot.clear()
@@ -55,10 +57,11 @@ class Upkeep:
                     proven = await self._prove()
                 except FAILURES as error:
                     status.note_failure("proof", error)
-                    retry_at_s, retry_s = time.monotonic() + retry_s, min(2 * retry_s, _MAX_RETRY_S)
+                    retry_at_s = time.monotonic() + backoff.take_s()
                 else:
                     status.note_success("proof")
-                    is_unproven, retry_s = False, _FIRST_RETRY_S
+                    is_unproven = False
+                    backoff.reset()
             if (is_new or proven) and "proof" not in status.errors:
                 try:
                     await self._prune(proven)

@@ -22,6 +22,7 @@ from kvclient.errors import (
 from kvclient.follow import control
 from kvclient.follow.errors import FollowError, SwitchedError
 from kvclient.pinned import ConnectionLostError, pinned
+from kvnode.backoff import Backoff
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 from kvnode.status import StatusCode
 
@@ -87,7 +88,7 @@ class Follower:
         #: Whether something else has stopped the source, whose revision then says nothing about the lag.
         self._is_source_stopped = False
         self._has_begun = False
-        self._pause_s = _FIRST_RETRY_S
+        self._backoff = Backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
 
     async def run(self) -> FollowState:
         """Follow until the cluster has switched, and return its state then.
@@ -162,8 +163,7 @@ class Follower:
             raise FollowError(f"{error}; the follower needs the role root on both sides") from None
         cause = "the source was replaced" if isinstance(error, ForeignArchiveError) else error
         self._set_problem(f"the follower can't go on: {cause}")
-        await asyncio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, _MAX_RETRY_S)
+        await asyncio.sleep(self._backoff.take_s())
 
     def _set_problem(self, problem: str, *, has_rival: bool = False) -> None:
         if problem and problem != self._passing.problem:
@@ -266,7 +266,8 @@ class Follower:
     async def _serve_switches(self, proof: Proof, steps: Steps, feed: Feed) -> None:
         source = proof.source
         await feed.sync()
-        proof.has_users, self._pause_s = True, _FIRST_RETRY_S
+        proof.has_users = True
+        self._backoff.reset()
         log.info("following at revision %d", feed.revision)
         for look in count():
             status = await self._status()

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvclient.aio import Client
+from kvnode.backoff import Backoff
 from kvnode.pb.history_pb2 import Lineage
 from kvtools.backup.jobs import retry
 from kvtools.backup.status import Status
@@ -44,18 +45,19 @@ class Survey:
 
     async def run(self, status: Status) -> None:
         """Look more often after the start and after a silence, in which a restore may have begun."""
-        pause_s = _SHORTEST_PAUSE_S
+        backoff = Backoff(_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S)
         stored_ms, stored_s, due_s = status.stored_ms, time.time(), 0.0
         while True:
             if status.stored_ms != stored_ms:
                 if time.time() - stored_s >= _SILENCE_S:  # the monotonic clock stops with a suspended node
-                    pause_s, due_s = _SHORTEST_PAUSE_S, 0.0
+                    backoff.reset()
+                    due_s = 0.0
                 stored_ms, stored_s = status.stored_ms, time.time()
             if time.monotonic() >= due_s:
                 begun_s = time.time()
                 await retry(status, "listing of other archives", self._look, _SHORTEST_PAUSE_S)
                 stored_s += time.time() - begun_s  # a slow listing is no silence
-                due_s, pause_s = time.monotonic() + pause_s, min(2 * pause_s, _LONGEST_PAUSE_S)
+                due_s = time.monotonic() + backoff.take_s()
             await asyncio.sleep(_POLL_S)
 
     async def watch_standbys(self) -> None:

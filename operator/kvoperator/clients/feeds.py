@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from kvnode.backoff import Backoff
+
 from kvoperator.clients.kube import (
     CLAIMS,
     Labels,
@@ -212,16 +214,16 @@ class WatchedFeed(Feed):
 
     async def run(self, on_list: Callable[[], None]) -> None:
         """Keep the copies up to date until cancelled."""
-        pause_s = _PAUSE_S
+        backoff = Backoff(_PAUSE_S, _LONGEST_PAUSE_S)
         while True:
             try:
                 await self.follow(on_list)
-                pause_s = _PAUSE_S
+                backoff.reset()
             except KubeError as error:
-                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+                backoff.grow()
                 logger.warning("watch failed", extra={"type": self._resource.plural, "error": str(error)})
             # Many feeds fail at once when the API server restarts. They must not all come back at once.
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
+            await asyncio.sleep(backoff.pause_s * random.uniform(0.5, 1.0))
 
     async def follow(self, on_list: Callable[[], None] = lambda: None) -> None:
         """List the objects if events are missing, then watch them until the watch ends.

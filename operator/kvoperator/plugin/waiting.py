@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import click
 from kvclient.output.stdout import for_stderr
+from kvnode.backoff import Backoff
 from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import DURATION
 
@@ -76,7 +77,8 @@ class WaitOptions:
         if not self.is_on:
             click.echo(f"Requested. {with_context(afterwards)}")
             return False
-        deadline_s, pause_s, shown = monotonic() + self.timeout_s, _FIRST_PAUSE_S, ""
+        deadline_s, shown = monotonic() + self.timeout_s, ""
+        backoff = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, factor=1.5)
         try:
             while True:
                 try:
@@ -93,8 +95,7 @@ class WaitOptions:
                     raise CommandFailedError(
                         f"not done after {self.timeout_s:g} s, but the request stands. {afterwards}"
                     )
-                sleep(pause_s)
-                pause_s = min(1.5 * pause_s, _LONGEST_PAUSE_S)
+                sleep(backoff.take_s())
         except KeyboardInterrupt:
             note(f"\nStopped waiting, but the request stands. {afterwards}")
             raise
