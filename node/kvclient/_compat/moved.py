@@ -28,6 +28,11 @@ _MOVED = {
     "kvclient.sync.awaiting": "kvclient._compat.awaiting",
     "kvclient.sync.either": "kvclient._compat.either",
 }
+#: Released path of a moved module -> released name -> present name.
+_RENAMED = {
+    "kvclient.console.edits": {"weigh": "count_keys"},
+    "kvclient.follow.passing": {"Passing": "Forwarder"},
+}
 
 
 class MovedModules:
@@ -57,8 +62,14 @@ class MovedModules:
         present = import_module(_present_path(module.__name__))
         if hasattr(present, "__path__"):
             # With the present package's folder, Python would load each of its modules a second time.
-            vars(module)["__getattr__"] = lambda name: getattr(present, name)
+            vars(module)["__getattr__"] = lambda name: (
+                import_module(path)
+                if (path := f"{module.__name__}.{name}") in _RENAMED
+                else getattr(present, name)
+            )
         else:
+            for released, name in _RENAMED.get(module.__name__, {}).items():
+                setattr(present, released, getattr(present, name))
             sys.modules[module.__name__] = present
 
 

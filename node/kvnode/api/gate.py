@@ -122,7 +122,7 @@ class Gate:
         member = self.member
         applier = self.applier
         if applier.following.is_on:
-            member.passing.linearizable(done)
+            member.forwarder.linearizable(done)
         elif applier.store.current_revision == FIRST_REVISION:
             self.consensus.linearizable(partial(self._ask_new_source, done))
         else:
@@ -131,7 +131,7 @@ class Gate:
     def _ask_new_source(self, done: Callable[[KvError | None], None], error: KvError | None) -> None:
         """An empty member that lags may learn only during a read that its cluster follows a source."""
         if error is None and self.applier.following.is_on:
-            self.member.passing.linearizable(done)
+            self.member.forwarder.linearizable(done)
         else:
             done(error)
 

@@ -22,7 +22,7 @@ from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
 from kvnode.server.cluster.readers import Readers
 from kvnode.server.cluster.reconfiguration import Reconfiguration
-from kvnode.server.follow.passing import Passing
+from kvnode.server.follow.forwarding import Forwarder
 from kvnode.server.leases import Leases
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.stats import MemberStats
@@ -137,7 +137,7 @@ class MemberPort(Protocol):
     memory: MemoryBudget
     leases: Leases
     #: Only for a cluster that follows, or is about to.
-    passing: Passing
+    forwarder: Forwarder
     leveling: Leveling
     clock: ClusterClock
     reconfiguration: Reconfiguration

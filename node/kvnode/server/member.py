@@ -34,7 +34,7 @@ from kvnode.server.core.replica import Replica
 from kvnode.server.core.stamper import Stamper
 from kvnode.server.core.state import State
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.server.follow.passing import Passing
+from kvnode.server.follow.forwarding import Forwarder
 from kvnode.server.jobs import Jobs
 from kvnode.server.leases import Leases
 from kvnode.server.memory import MemoryBudget
@@ -111,7 +111,7 @@ class Member:
         peer_side.calls, peer_side.snapshots = calls, self.snapshots
 
         self.leases = Leases(config, consensus, state, calls, stats)
-        self.passing = Passing(config, consensus, state, self.leases, memory.writes_bytes)
+        self.forwarder = Forwarder(config, consensus, state, self.leases, memory.writes_bytes)
         self.leveling = Leveling(config, consensus, state, transport, calls)
         self.clock = ClusterClock(consensus, transport, calls)
         self._stamper = Stamper(replica, self.clock.now_ms)
@@ -344,7 +344,7 @@ class Member:
             await self.leadership.hand_over()
             proposals.stop()
             await wait_until(lambda: not len(proposals), DRAIN_S)
-        await self.passing.close()
+        await self.forwarder.close()
         await self._jobs.close()
         await self.snapshots.cancel()
         consensus.stop()

@@ -30,7 +30,8 @@ logger = logging.getLogger(__name__)
 _READS: Final[tuple[Callable[..., Answers], ...]] = (
     *(tree.folder, tree.changes, scans.search, scans.usage, load.load, exports.export),
     *(records.record, records.value, records.raw, records.history, records.difference),
-    *(leases.leases, leases.time_left, leases.locks, access.access, edits.weigh, drafts.check, drafts.review),
+    *(leases.leases, leases.time_left, leases.locks, access.access),
+    *(edits.count_keys, drafts.check, drafts.review),
 )
 _WRITES: Final[tuple[Callable[..., Answers], ...]] = (edits.put, edits.delete, edits.copy, edits.set_ttl)
 

@@ -12,7 +12,7 @@ from kvtools.console.drafts import typed_value, what_changes
 from kvtools.console.messages import Answers, RefusedError
 from kvtools.console.store import Store
 
-__all__ = ["copy", "delete", "put", "set_ttl", "weigh"]
+__all__ = ["copy", "count_keys", "delete", "put", "set_ttl"]
 
 _CHANGED: Final = (
     "the key was changed or deleted in the meantime, so this attempt wrote nothing; look at it again"
@@ -84,14 +84,14 @@ async def _revoke_unused(store: Store, lease_id: int) -> None:
             await store.client.lease.revoke(lease_id)
 
 
-async def weigh(store: Store, key: bytes, is_folder: bool) -> Answers:
+async def count_keys(store: Store, key: bytes, is_folder: bool) -> Answers:
     """Answer with the number of keys that a deletion would take."""
     response = await store.client.range(_keys(key, is_folder), count_only=True)
     yield {"count": response.count, "revision": response.header.revision}
 
 
 async def delete(store: Store, key: bytes, is_folder: bool, revision: int) -> Answers:
-    """Delete what `weigh` counted at ``revision``, unless the folder has new keys or the key a new value."""
+    """Delete what was counted at ``revision``, unless the folder has new keys or the key a new value."""
     keys = _keys(key, is_folder)
     unchanged: rpc_pb2.Compare = (compare_create if is_folder else compare_mod)(key, "<", revision + 1)
     unchanged.range_end = keys.range_end

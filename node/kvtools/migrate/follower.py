@@ -31,7 +31,7 @@ from kvtools.changes.reader import ChangeReader, current
 from kvtools.changes.threads import until_one_fails
 from kvtools.migrate.feed import Feed
 from kvtools.migrate.fence import Fence, needs_alarm
-from kvtools.migrate.forwarding import Passing
+from kvtools.migrate.forwarding import Forwarder
 from kvtools.migrate.proof import Proof, check_finished_move
 from kvtools.migrate.relays import Relays
 from kvtools.migrate.steps import Steps
@@ -77,8 +77,8 @@ class Follower:
         self._source, self._target = source, target
         self._passes_on, self._scratch, self._max_pause_s = passes_on, scratch, max_pause_s
         self._id = control.new_id()
-        self._passing = Passing(source)
-        self._relays = Relays(target, self._passing, self._id)
+        self._forwarder = Forwarder(source)
+        self._relays = Relays(target, self._forwarder, self._id)
         #: Set once this follower has attached.
         self._steps: Steps | None = None
         self._replaces_at = replaces_at
@@ -99,25 +99,25 @@ class Follower:
         try:
             await until_one_fails(self._attempts(), self._relays.run(), self._report())
         except SwitchedError as switched:
-            self._passing.is_fencing = False
+            self._forwarder.is_fencing = False
             if self._switch is not None:
                 await self._switch.warn_of_missed_users(self._source)
             return switched.state
         finally:
-            if self._passing.is_fencing:
+            if self._forwarder.is_fencing:
                 log.error("a switch is unfinished: the source may refuse writes until a follower runs again")
         raise AssertionError("following ends only with an exception")
 
     async def leave(self) -> None:
         """Prepare for cancelling `run`: finish the calls that were passed on, and a switch's pause."""
         await self._relays.leave()
-        if (feed := self._passing.feed) is not None:
+        if (feed := self._forwarder.feed) is not None:
             with suppress(TimeoutError, BackupError):
                 async with asyncio.timeout(_REPORT_TIMEOUT_S):
                     await feed.sync()
         with suppress(TimeoutError):
             async with asyncio.timeout(2 * self._max_pause_s):
-                while self._passing.is_fencing:
+                while self._forwarder.is_fencing:
                     await asyncio.sleep(_FIRST_RETRY_S)
 
     async def _attempts(self) -> None:
@@ -145,7 +145,7 @@ class Follower:
             except (ConnectionLostError, ForeignArchiveError):
                 self._proof = None
                 with suppress(TimeoutError):  # the writes under way may still get their answers
-                    await asyncio.wait_for(self._passing.drain(), _LOOK_S)
+                    await asyncio.wait_for(self._forwarder.drain(), _LOOK_S)
                 raise
             except (KvClientError, BackupError) as error:
                 await self._back_off(error)
@@ -156,7 +156,7 @@ class Follower:
             state = (await control.status(self._target)).state
             if state.phase != FollowState.SWITCHED and state.fence_id not in (0, state.switch_id):
                 await lift_fence(source, self._steps, state.fence_id, self._raised)
-                self._passing.is_fencing = False
+                self._forwarder.is_fencing = False
 
     async def _back_off(self, error: Exception) -> None:
         if self._steps is None and _is_refused_login(error):
@@ -166,9 +166,9 @@ class Follower:
         await asyncio.sleep(self._backoff.take_s())
 
     def _set_problem(self, problem: str, *, has_rival: bool = False) -> None:
-        if problem and problem != self._passing.problem:
+        if problem and problem != self._forwarder.problem:
             log.warning("%s", problem)
-        self._passing.problem, self._relays.has_rival = problem, has_rival
+        self._forwarder.problem, self._relays.has_rival = problem, has_rival
         self._relays.report()
 
     async def _status(self) -> FollowStatusResponse:
@@ -180,7 +180,7 @@ class Follower:
             raise SwitchedError(state)
         if self._steps is not None and state.follower != self._id:
             raise FollowError("another follower has taken over")
-        self._has_begun, self._passing.is_fencing = True, bool(state.fence_id)
+        self._has_begun, self._forwarder.is_fencing = True, bool(state.fence_id)
         self._raised |= {state.alarm_id} - {0}
         if control.has_verdict(state) and status.header.revision != self._replaces_at:
             raise FollowError(state.problem)
@@ -197,22 +197,22 @@ class Follower:
             ) from None
 
     async def _attempt(self, proof: Proof) -> None:
-        source, passing = proof.source, self._passing
+        source, forwarder = proof.source, self._forwarder
         steps, state = await self._attach(proof)
         if state.fence_id not in (0, state.switch_id):
             await lift_fence(source, steps, state.fence_id, self._raised)
         await control.finish_refill(self._target, state)
         status = await self._status()
         if status.state.phase == FollowState.FILLING:
-            passing.problem = ""
+            forwarder.problem = ""
             await proof.complete(steps, status)
         if not proof.is_proven:
-            passing.problem = "the follower is comparing the source's history with the copy"
+            forwarder.problem = "the follower is comparing the source's history with the copy"
             self._relays.report()
         await proof.prepare(steps, await self._status())
         if steps.attempt > control.UNCHECKED:
             return  # the next attempt tells the cluster that its copy is proven
-        passing.source, passing.source_id = source, state.source_id
+        forwarder.source, forwarder.source_id = source, state.source_id
         await self._follow(proof, steps)
 
     async def _attach(self, proof: Proof) -> tuple[Steps, FollowState]:
@@ -243,7 +243,7 @@ class Follower:
         reader.tells_quotas, reader.told_quotas = status.has_level_2, None
         if status.has_level_2:
             await proof.note(steps, revision)
-        feed = self._passing.feed = Feed(reader, steps, revision)
+        feed = self._forwarder.feed = Feed(reader, steps, revision)
         try:
             await until_one_fails(
                 feed.read(),
@@ -260,7 +260,7 @@ class Follower:
                 f" cluster has only {feed.revision}; it is filled again from a snapshot"
             )
         finally:
-            self._passing.feed = None
+            self._forwarder.feed = None
             feed.close()
 
     async def _serve_switches(self, proof: Proof, steps: Steps, feed: Feed) -> None:
@@ -279,13 +279,13 @@ class Follower:
             if state.fence_id not in (0, state.switch_id):
                 await lift_fence(source, steps, state.fence_id, self._raised)
             elif state.switch_id:
-                self._switch = Switch(source, steps, feed, self._passing, self._max_pause_s, self._raised)
+                self._switch = Switch(source, steps, feed, self._forwarder, self._max_pause_s, self._raised)
                 await self._switch.run(state)
             else:
                 await asyncio.sleep(_LOOK_S)
 
     async def _look_for_fences(self, source: Client, state: FollowState) -> None:
-        self._passing.spares_probes = not await needs_alarm(source)
+        self._forwarder.spares_probes = not await needs_alarm(source)
         fence = Fence(source, state.fence_id, self._raised)
         obstacle = await fence.obstacle()
         self._is_source_stopped = bool(obstacle)

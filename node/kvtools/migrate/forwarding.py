@@ -20,7 +20,7 @@ from kvtools.changes.reader import current
 from kvtools.migrate.feed import Feed
 from kvtools.migrate.fence import FENCED
 
-__all__ = ["FENCED", "Passing"]
+__all__ = ["FENCED", "Forwarder"]
 
 #: As long as a member waits.
 _TIMEOUT_S: Final = 7.0
@@ -45,7 +45,7 @@ _REPEATABLE: Final = frozenset(
 _LINEARIZABLE: Final = frozenset({RelayCall.REVISION, RelayCall.PUT, RelayCall.DELETE_RANGE, RelayCall.TXN})
 
 
-class Passing:
+class Forwarder:
     """Calls pass only while there is a `feed`, because their revisions must come back through it."""
 
     def __init__(self, source: Client) -> None:

@@ -15,7 +15,7 @@ from kvclient.tokens import token_metadata
 from kvnode.pb.follow_pb2 import RelayAnswer, RelayCall, RelayRequest, RelayResponse
 from kvnode.pb.rpc_pb2 import MemberListRequest
 
-from kvtools.migrate.forwarding import Passing
+from kvtools.migrate.forwarding import Forwarder
 from kvtools.migrate.steps import PART_BYTES
 
 __all__ = ["Relays"]
@@ -59,8 +59,8 @@ class _Stream:
 class Relays:
     """The streams to the cluster's endpoints, and to the client URLs that its members advertise."""
 
-    def __init__(self, target: Client, passing: Passing, follower: int) -> None:
-        self._target, self._passing, self._follower = target, passing, follower
+    def __init__(self, target: Client, forwarder: Forwarder, follower: int) -> None:
+        self._target, self._forwarder, self._follower = target, forwarder, follower
         self._streams: set[_Stream] = set()
         self._calls: set[asyncio.Task[None]] = set()
         self._is_leaving = self.has_rival = False
@@ -101,9 +101,9 @@ class Relays:
         return RelayRequest(
             follower=self._follower,
             source_revision=source_revision,
-            problem=self._passing.problem,
+            problem=self._forwarder.problem,
             is_leaving=self._is_leaving,
-            spares_probes=self._passing.spares_probes,
+            spares_probes=self._forwarder.spares_probes,
             has_rival=self.has_rival,
             clock_ms=round(asyncio.get_running_loop().time() * 1000),
         )
@@ -146,7 +146,7 @@ class Relays:
                 raise error_from_rpc(error, url) from None
 
     async def _answer(self, call: RelayCall, stream: _Stream) -> None:
-        answer = await self._passing.answer(call)
+        answer = await self._forwarder.answer(call)
         response = answer.response
         last = max(len(response) - 1, 0) // _PIECE_BYTES * _PIECE_BYTES
         for start in range(0, last, _PIECE_BYTES):

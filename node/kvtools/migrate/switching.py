@@ -19,7 +19,7 @@ from kvtools.changes.continuity import auth_revision_of
 from kvtools.changes.reader import current
 from kvtools.migrate.feed import Feed
 from kvtools.migrate.fence import HASH_TIMEOUT_S, Fence
-from kvtools.migrate.forwarding import Passing
+from kvtools.migrate.forwarding import Forwarder
 from kvtools.migrate.steps import Steps
 
 __all__ = ["Switch", "compare", "lift_fence"]
@@ -39,11 +39,11 @@ class Switch:
         source: Client,
         steps: Steps,
         feed: Feed,
-        passing: Passing,
+        forwarder: Forwarder,
         max_pause_s: float,
         raised: set[int] | None = None,
     ) -> None:
-        self._source, self._steps, self._feed, self._passing = source, steps, feed, passing
+        self._source, self._steps, self._feed, self._forwarder = source, steps, feed, forwarder
         self._max_pause_s, self._raised = max_pause_s, set() if raised is None else raised
         #: The source's, at the last look before the promotion.
         self._auth_revision = 0
@@ -84,14 +84,14 @@ class Switch:
             took_s = await compare(source, steps.target, feed)
             compares_again = took_s is None or took_s < QUICK_HASH_S
             await fence.check_in_charge()  # comparing can take minutes
-        self._passing.is_fencing = True
+        self._forwarder.is_fencing = True
         await steps.send(FollowRequest(step=FollowRequest.FENCE, switch_id=state.switch_id))
         # Only a whole poll shows a new password on etcd 3.4.
         await feed.sync(is_whole=not await auth_revision_of(source))
-        with self._passing.paused():
+        with self._forwarder.paused():
             paused_s = loop.time()
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
-                await self._passing.drain()
+                await self._forwarder.drain()
             # Never cancelled: the alarm could otherwise arrive after the refusal has looked for it, and stay.
             await fence.put_up(",".join(steps.target.endpoints))
             if state.switch_id in self._raised and (await control.status(steps.target)).has_level_2:

@@ -64,14 +64,14 @@ class FollowService:
             has_level_2=applier.following.has_level_2,
         )
         if applier.following.is_on:
-            relay = self._member.passing.relay
+            relay = self._member.forwarder.relay
             response.has_follower, response.problem = relay.link is not None, relay.problem
             response.source_revision, response.lag_s = relay.source_revision, relay.lag_s
             response.is_lag_known = bool(relay.synced_ms or response.state.synced_ms)
             response.spares_probes = (link := relay.link) is not None and link.spares_probes
             response.has_rival = link is not None and link.has_rival
         elif applier.following.state.phase == FollowState.NONE:
-            response.problem = self._member.passing.relay.reported_problem
+            response.problem = self._member.forwarder.relay.reported_problem
         return response
 
     async def step(self, request: FollowRequest, call: Call) -> FollowResponse:
@@ -94,7 +94,7 @@ class FollowService:
             if following.state.problem.startswith(_VERDICT) and not is_given_up:
                 raise FollowRefusedError(following.state.problem)
         elif request.step in (FollowRequest.NOTE, FollowRequest.PROMOTE, FollowRequest.FORCE_SWITCH):
-            relay = member.passing.relay
+            relay = member.forwarder.relay
             if request.step == FollowRequest.FORCE_SWITCH and (link := relay.link) and link.has_rival:
                 raise FollowRefusedError(_RIVAL)
             request.synced_ms, request.source_revision = relay.synced_ms, relay.source_revision
@@ -114,17 +114,17 @@ class FollowService:
     async def relay(self, call: StreamCall) -> None:
         """Send calls, and take answers and reports, until the follower leaves or the member stops."""
         self._gate.admit(call, Access.ROOT)
-        passing = self._member.passing
-        link = passing.relay.open()
+        forwarder = self._member.forwarder
+        link = forwarder.relay.open()
         sending = asyncio.create_task(_send(link, call))
         try:
             async for payload in call:
                 self._gate.admit(call, Access.ROOT)  # the users may have changed
-                passing.relay.take(link, parse(RelayRequest, payload))
-                if not link.answers and (link.is_leaving or (self._gate.is_stopping and passing.is_idle)):
+                forwarder.relay.take(link, parse(RelayRequest, payload))
+                if not link.answers and (link.is_leaving or (self._gate.is_stopping and forwarder.is_idle)):
                     return
         finally:
-            passing.relay.close(link)
+            forwarder.relay.close(link)
             sending.cancel()
 
 

@@ -112,7 +112,7 @@ class LeaseService:
         flow.cost_us += REQUEST_US
         gate.meter.count(flow.client, None, OTHER, REQUEST_US, len(payload))
         member = gate.member
-        (member.passing if member.applier.following.is_on else member.leases).renew(request.ID, done)
+        (member.forwarder if member.applier.following.is_on else member.leases).renew(request.ID, done)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest, call: Call) -> LeaseTimeToLiveResponse:
         """Return the remaining time of a lease; TTL -1 means that there is no such lease.
@@ -125,7 +125,7 @@ class LeaseService:
         if request.keys:
             member.applier.permissions.check_lease_read(asker, [request.ID])
         self._gate.check_filled()
-        leases = member.passing if member.applier.following.is_on else member.leases
+        leases = member.forwarder if member.applier.following.is_on else member.leases
         response = await leases.time_to_live(request.ID, request.keys)
         auth = member.applier.auth
         if request.keys and auth.is_enabled:
@@ -142,7 +142,7 @@ class LeaseService:
         As in etcd, callers must be allowed to read all keys of all these leases.
         """
         self._gate.check_filled()
-        if self._member.applier.following.is_on and (listed := await self._member.passing.leases()):
+        if self._member.applier.following.is_on and (listed := await self._member.forwarder.leases()):
             return listed
         # One at a time, because each list takes milliseconds in a turn of the event loop.
         async with self._listing:

@@ -10,7 +10,7 @@ __all__ = ["follow_metrics"]
 
 def follow_metrics(member: MemberPort) -> Iterator[Family]:
     following = member.applier.following
-    relay = member.passing.relay if following.is_on else None
+    relay = member.forwarder.relay if following.is_on else None
     yield gauge("kvnode_following", "1 while the cluster follows a source.", int(following.is_on))
     yield gauge(
         "kvnode_fenced",

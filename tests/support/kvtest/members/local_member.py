@@ -97,7 +97,7 @@ class LocalMember:
         self.clock: Any = SimpleNamespace(now_ms=lambda: int(time.time() * 1000))
         self.leveling: Any = SimpleNamespace(obstacle=self._level_obstacle)
         self.disk: Any = SimpleNamespace(stalled_s=0.0)
-        self.passing: Any = SimpleNamespace(relay=Relay(self), is_idle=True)  # type: ignore[arg-type]
+        self.forwarder: Any = SimpleNamespace(relay=Relay(self), is_idle=True)  # type: ignore[arg-type]
         #: While set, `propose` and `linearizable` fail with this error.
         self.failure: KvError | None = None
         #: While True, linearizable reads wait for ``release``.

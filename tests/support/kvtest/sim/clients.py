@@ -236,7 +236,7 @@ class SimClients:
         ops = [self.calls.begin(key, "read") for key in keys]
 
         def done(error: KvError | None) -> None:
-            if error is None and process.member.passing.is_unfilled:
+            if error is None and process.member.forwarder.is_unfilled:
                 error = FillingError()
             if error is None:
                 world.note("read", process.member_id, keys[0], needed)
@@ -310,7 +310,7 @@ class SimClients:
 
         def renew() -> None:
             member = process.member
-            (member.passing if member.applier.following.is_on else member.leases).renew(lease_id, done)
+            (member.forwarder if member.applier.following.is_on else member.leases).renew(lease_id, done)
 
         process.call(renew)
 
@@ -326,7 +326,7 @@ class SimClients:
         process = world.somebody()
         client.read(world.chance.choice([1, 2, 10]))
         if (not client.is_attached or choice < 0.1) and process is not None:
-            if not (process.is_frozen or process.member.passing.is_unfilled):
+            if not (process.is_frozen or process.member.forwarder.is_unfilled):
                 client.attach(process)
         elif choice < 0.4:
             client.ask_progress()

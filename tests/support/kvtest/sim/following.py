@@ -178,7 +178,7 @@ class SimFollower:
             self._world.note("follower killed")
             self._id, self._work = 0, None
             for process, link in self._links.items():
-                process.call(partial(process.member.passing.relay.close, link))
+                process.call(partial(process.member.forwarder.relay.close, link))
             self._links = {}
             self._world.after(self._world.chance.choice([0.01, 0.3, 1.5]), self._start)
 
@@ -196,7 +196,7 @@ class SimFollower:
             following = process.applier.following
             if following.is_on and not process.is_frozen:
                 if process not in self._links:
-                    self._links[process] = process.member.passing.relay.open()
+                    self._links[process] = process.member.forwarder.relay.open()
                 link = self._links[process]
                 self._tell(process, link, RelayRequest(follower=self._id))
                 while link.unsent:
@@ -210,7 +210,7 @@ class SimFollower:
 
     def _tell(self, process: Process, link: Link, message: RelayRequest) -> None:
         if self._links.get(process) is link and process.is_serving:
-            process.call(partial(process.member.passing.relay.take, link, message))
+            process.call(partial(process.member.forwarder.relay.take, link, message))
 
     # Steps. The first error ends an attempt, although its request may still be applied.
 

@@ -617,7 +617,7 @@ MUTANTS = (
     Mutant(
         "read-behind-source",
         "answers a linearizable read without asking its source",
-        "kvnode.server.follow.passing:Passing.linearizable",
+        "kvnode.server.follow.forwarding:Forwarder.linearizable",
         "not (following.is_on and following.state.passes_on)",
         "following",
         "following",
@@ -641,7 +641,7 @@ MUTANTS = (
     Mutant(
         "renewed-at-stopped-source",
         "trusts a renewal at its source after the switch",
-        "kvnode.server.follow.passing:Passing._ask_about_leases",
+        "kvnode.server.follow.forwarding:Forwarder._ask_about_leases",
         "await self._consensus.confirm_linearizable()",
         "pass",
         "following",

@@ -91,14 +91,14 @@ export function DeleteDialog({ name, isFolder = false, onClose }) {
   const target = { key: name, is_folder: isFolder };
   // A new connection must not count again: a repeated deletion would take keys that were written since.
   const [seen, setSeen] = useState(null);
-  const weight = useCall("weigh", seen ? null : target);
-  if (weight.data && !seen) setSeen(weight.data);
+  const counting = useCall("count_keys", seen ? null : target);
+  if (counting.data && !seen) setSeen(counting.data);
   const [wasRefused, setRefused] = useState(false);
   const [remove, { isBusy, failure }] = useWrite("delete", ({ deleted }) => {
     if (deleted !== null) return onClose();
     setRefused(true);
     setSeen(null);
-    weight.again();
+    counting.again();
   });
   const { count, revision } = seen ?? {};
   const what = isFolder ? "The folder got new keys" : "The key was changed";
@@ -106,7 +106,7 @@ export function DeleteDialog({ name, isFolder = false, onClose }) {
     <${Dialog} title=${isFolder ? "Delete folder" : "Delete key"} onClose=${onClose}>
       <p class="mono">${label(name)}</p>
       ${wasRefused && html`<${Notice} level="bad"><b>This attempt deleted nothing.</b> ${what} in the meantime.<//>`}
-      <${Result} call=${{ ...weight, data: seen }}>
+      <${Result} call=${{ ...counting, data: seen }}>
         ${() => html`<p>This deletes <b>${counted(count, "key")}</b>${isFolder && " with this prefix"}.</p>`}
       <//>
       ${failure}

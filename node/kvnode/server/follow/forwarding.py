@@ -30,7 +30,7 @@ from kvnode.server.leases import Leases
 from kvnode.server.unexpected import unexpected
 from kvnode.status import KvError, StatusCode
 
-__all__ = ["Passing"]
+__all__ = ["Forwarder"]
 
 #: Unless a switch is under way, a call waits this long for one, or for the follower.  etcdctl and kvctl give
 #: up after 5 s, and would not show the reason.
@@ -66,7 +66,7 @@ class _NotPassedError(KvError):
     prefix = "etcdserver: this cluster follows another one, and "
 
 
-class Passing:
+class Forwarder:
     """One member's calls to the source.  A call that waits at the switch goes on in this cluster."""
 
     def __init__(
