@@ -200,7 +200,7 @@ def test_changes_of_users_have_their_place_and_time() -> None:
 def test_a_backup_has_the_lineage_and_nothing_that_an_older_member_would_trip_over() -> None:
     machine = Machine()
     machine.lead(1, 2, 3)
-    records = dict(BackupView(machine.engine).iterate())
+    records = dict(BackupView(machine.engine))
     header = read_snapshot_header(machine.engine, machine.member_id)
     assert list(records) == sorted(records)
     assert LEVEL_KEY not in records

@@ -276,7 +276,7 @@ def test_the_rules_of_a_backup_change_nothing_below_their_feature_level() -> Non
     machine = Machine()
     machine.limit(b"a", max_keys=1)
     machine.put(b"a1")
-    records, machine.engine = list(BackupView(machine.engine).iterate()), MemoryEngine()
+    records, machine.engine = list(BackupView(machine.engine)), MemoryEngine()
     machine.engine.load(records)
     machine.reopen()
     machine.put(b"a2")

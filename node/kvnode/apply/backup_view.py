@@ -30,15 +30,12 @@ class _Edits(dict[bytes, bytes | None]):
 
 
 class BackupView:
-    """The part of ``ReadView`` that ``SnapshotWriter`` uses: one pass over all records."""
+    """The records of a view as a backup has them, in order."""
 
     def __init__(self, view: ReadView) -> None:
         self._view = view
 
-    def get(self, key: bytes, /) -> bytes | None:
-        raise TypeError("a backup can only be read in order")
-
-    def iterate(self, *_: object, **__: object) -> Iterator[tuple[bytes, bytes]]:
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
         edits = _Edits({LEVEL_KEY: None})
         History(self._view).end(read_seal(self._view).revision, edits)
         added = sorted((key, value) for key, value in edits.items() if value is not None)

@@ -174,7 +174,7 @@ class Replay:
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the result as a snapshot."""
-        return iter(SnapshotWriter(_View(self.records()), self.header, chunk_bytes=_CHUNK_BYTES))
+        return iter(SnapshotWriter(self.records(), self.header, chunk_bytes=_CHUNK_BYTES))
 
     def _read(self, snapshot: Iterable[bytes]) -> Iterator[Record]:
         for piece in snapshot:
@@ -225,16 +225,3 @@ class Replay:
 
 def _lease_key(lease_id: int) -> bytes:
     return lease_key(lease_id % (1 << 64))
-
-
-class _View:
-    """The part of ``ReadView`` that ``SnapshotWriter`` uses: one pass over all records."""
-
-    def __init__(self, records: Iterator[Record]) -> None:
-        self._records = records
-
-    def get(self, key: bytes, /) -> bytes | None:
-        raise TypeError("a replay can only be read in order")
-
-    def iterate(self, *_: object, **__: object) -> Iterator[Record]:
-        return self._records

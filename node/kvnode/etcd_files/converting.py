@@ -24,22 +24,9 @@ def convert(snapshot: OwnSnapshot | EtcdSnapshot, *, to_etcd: bool) -> Iterator[
     if to_etcd:
         pieces = export(snapshot.header, snapshot.records, snapshot.records, _PIECE_BYTES)
     else:
-        pieces = SnapshotWriter(_View(snapshot), snapshot.header, chunk_bytes=_PIECE_BYTES)
+        pieces = SnapshotWriter(snapshot.records(), snapshot.header, chunk_bytes=_PIECE_BYTES)
     digest = hashlib.sha256()
     for piece in pieces:
         digest.update(piece)
         yield piece
     yield digest.digest()
-
-
-class _View:
-    """The part of ``ReadView`` that ``SnapshotWriter`` uses."""
-
-    def __init__(self, snapshot: OwnSnapshot | EtcdSnapshot) -> None:
-        self._snapshot = snapshot
-
-    def get(self, key: bytes, /) -> bytes | None:
-        raise TypeError("a snapshot can only be read in order")
-
-    def iterate(self, *_: object, **__: object) -> Iterator[tuple[bytes, bytes]]:
-        return self._snapshot.records()

@@ -23,7 +23,7 @@ import json
 import os
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol
@@ -154,14 +154,19 @@ class SnapshotWriter:
     The view must not change meanwhile, so it should be an engine's snapshot.  The caller closes it.
 
     Args:
-        view: The state database at ``header.metadata.index``.
+        view: The state database at ``header.metadata.index``, or its records in order.
         header: The header to write.
         chunk_bytes: Size limit of a piece; also about the size of a data frame.
         data_bytes: Estimated bytes of all keys and values, only for ``size_bytes``.
     """
 
     def __init__(
-        self, view: ReadView, header: SnapshotHeader, *, chunk_bytes: int = 32 << 10, data_bytes: int = 0
+        self,
+        view: ReadView | Iterable[tuple[bytes, bytes]],
+        header: SnapshotHeader,
+        *,
+        chunk_bytes: int = 32 << 10,
+        data_bytes: int = 0,
     ) -> None:
         if not PADDING_BYTES <= chunk_bytes <= _MAX_CHUNK_BYTES:
             raise ValueError(
@@ -193,7 +198,8 @@ class SnapshotWriter:
         room = limit = self._chunk_bytes - _FRAME.size
         parts: list[bytes] = []
         pack = _RECORD.pack
-        for key, value in self._view.iterate():
+        records = self._view if isinstance(self._view, Iterable) else self._view.iterate()
+        for key, value in records:
             needed = 8 + len(key) + len(value)
             if needed > room and parts:
                 frame = _frame(_TAG_DATA, b"".join(parts))
