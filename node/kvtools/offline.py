@@ -87,27 +87,15 @@ def convert_snapshot(
     """
     from kvnode.etcd_files.converting import convert
     from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
-    from kvnode.storage.directories import sync_directory
+    from kvnode.storage.directories import replacing
     from kvnode.storage.errors import StorageError
 
     try:
         if target.exists() and (not target.is_file() or target.samefile(source)):
             raise SnapshotFileError(f"{target}: must be a regular file other than {source}")
-        with (
-            open_snapshot(source, scratch=target.parent) as snapshot,
-            tempfile.TemporaryDirectory(
-                prefix=f"{target.name}.", suffix=".part", dir=target.parent
-            ) as folder,
-        ):
+        with open_snapshot(source, scratch=target.parent) as snapshot, replacing(target) as file:
             file_format = file_format or ("kvcluster" if isinstance(snapshot, EtcdSnapshot) else "etcd")
-            part = Path(folder, "snapshot")
-            part.touch(0o600)
-            with part.open("wb") as file:
-                file.writelines(convert(snapshot, to_etcd=file_format == "etcd"))
-                file.flush()
-                os.fsync(file.fileno())
-            part.replace(target)
-        sync_directory(target.parent)
+            file.writelines(convert(snapshot, to_etcd=file_format == "etcd"))
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
     except OSError as error:
