@@ -20,7 +20,7 @@ from kvtest.following import FollowerProcess
 from kvtest.kubernetes_load import COUNTERS, TIMEOUT_S, Balancer, Call, Load
 from kvtest.operator.apiserver import ApiServer, binaries_present, running_api_server, running_controllers
 from kvtest.operator.kube_client import Connection, JsonObject
-from kvtest.processes import ClusterProcesses
+from kvtest.processes import ClusterProcesses, whole_lines
 from kvtest.programs import program
 
 OBJECTS = int(os.environ.get("KVTEST_OBJECTS", "5000"))
@@ -73,7 +73,7 @@ def audit_flags(log: Path) -> tuple[str, ...]:
 def controllers_reads(log: Path) -> tuple[set[str], list[str]]:
     """The resources whose watches the controllers have resumed, and their requests to begin anew."""
     resumed, anew = set(), []
-    for event in map(json.loads, log.read_text().splitlines(keepends=True)[:-1]):
+    for event in map(json.loads, whole_lines(log.read_text()).splitlines()):
         if "controller-manager" in event.get("userAgent", "") and event["stage"] == "RequestReceived":
             uri = event["requestURI"]
             if event["verb"] == "watch" and "resourceVersion=" in uri and "sendInitialEvents" not in uri:
