@@ -5,7 +5,7 @@ from kvclient.errors import KvClientError
 from kvclient.output.printer import AnswerView
 from kvclient.output.stdout import write_line
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import session
 
 __all__ = ["auth"]

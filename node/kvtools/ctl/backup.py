@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import click
 from kvclient.client import Client
 
-from kvtools.ctl.app import LazyGroup
 from kvtools.ctl.archive_options import (
     GENERATION,
     SCRATCH,
@@ -22,6 +21,7 @@ from kvtools.ctl.archive_options import (
     with_archive,
     with_point,
 )
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
 from kvtools.ctl.snapshot import restore as restore_snapshot

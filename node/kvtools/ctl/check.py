@@ -18,7 +18,7 @@ from kvclient.keys import prefix as prefix_range
 from kvclient.output.go_text import quoted
 from kvclient.output.stdout import flush, write_line
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, Session, session
 from kvtools.ctl.values import DURATION
 

@@ -5,7 +5,8 @@ from typing import Final
 import click
 from click.shell_completion import get_completion_class
 
-from kvtools.ctl.app import KvctlCommand, kvctl
+from kvtools.ctl.app import kvctl
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError
 
 __all__ = ["completion"]

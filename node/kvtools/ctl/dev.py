@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, Session, session
 from kvtools.ctl.ui import ui
 

@@ -4,7 +4,7 @@ import click
 from kvclient.maintenance import DowngradeAction
 from kvclient.output.printer import AnswerView
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import session
 
 __all__ = ["downgrade"]

@@ -7,7 +7,7 @@ from typing import Any
 import click
 from kvclient.keys import as_bytes
 
-from kvtools.ctl.app import KvctlCommand, LazyGroup
+from kvtools.ctl.commands import KvctlCommand, LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import REVISION
 

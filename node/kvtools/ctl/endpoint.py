@@ -16,7 +16,7 @@ from kvnode.pb import rpc_pb2
 from kvnode.pb.follow_pb2 import FollowState
 from kvnode.status import StatusCode
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import REVISION
 

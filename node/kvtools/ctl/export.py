@@ -15,7 +15,7 @@ from kvclient.pinned import pinned
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.directories import replacing
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.key_progress import key_progress
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import REVISION, TIME

@@ -12,8 +12,8 @@ from kvclient.output.printer import UnsupportedFormatError
 from kvtools.backup.rollback.plan import Mode, Outcome
 from kvtools.backup.rollback.sources import Past
 from kvtools.backup.rollback.spool import Spool
-from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.archive_options import SCRATCH, print_result
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, say, session

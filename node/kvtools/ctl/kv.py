@@ -11,7 +11,7 @@ from kvclient.output.go_text import quoted
 from kvclient.output.printer import AnswerView, RangeView
 from kvnode.pb import rpc_pb2
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import say, session
 from kvtools.ctl.values import HEX_ID, REVISION, TIME, TTL
 

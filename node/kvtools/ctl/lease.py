@@ -10,7 +10,7 @@ from kvclient.errors import KvClientError, LeaseNotFoundError
 from kvclient.output.printer import AnswerView
 from kvclient.output.stdout import flush, write_line
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, describe, session
 from kvtools.ctl.values import HEX_ID
 

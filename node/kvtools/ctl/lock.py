@@ -20,7 +20,7 @@ from kvclient.output.stdout import flush
 from kvclient.session import Session
 from kvnode.pb import rpc_pb2
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 
 __all__ = ["elect", "lock"]

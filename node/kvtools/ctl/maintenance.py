@@ -10,8 +10,9 @@ from kvclient.output.go_text import duration
 from kvclient.output.printer import EndpointDefrag
 from kvnode import __version__
 
-from kvtools.ctl.app import KvctlCommand, LazyGroup, global_options
+from kvtools.ctl.commands import KvctlCommand, LazyGroup
 from kvtools.ctl.endpoint import chosen_endpoints, follow_state
+from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.unused import warn_of_options
 from kvtools.ctl.values import HEX_ID

@@ -7,7 +7,7 @@ from kvclient.client import Client
 from kvclient.errors import KvClientError
 from kvclient.output.printer import AnswerView
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import HEX_ID
 

@@ -20,7 +20,8 @@ from kvclient.output.stdout import write_line
 from kvclient.tokens import Credentials
 from kvnode.pb.follow_pb2 import FollowState, FollowStatusResponse
 
-from kvtools.ctl.app import LazyGroup, global_options
+from kvtools.ctl.commands import LazyGroup
+from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.unused import warn_of_lone_password, warn_of_options
 from kvtools.ctl.values import DURATION

@@ -9,7 +9,7 @@ from kvclient.mirror import Mirror
 from kvclient.output.stdout import flush, write_line
 from kvclient.tokens import Credentials
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import ask_password, session
 from kvtools.ctl.unused import warn_of_lone_password
 

@@ -16,7 +16,7 @@ from kvclient.output.stdout import for_stderr, write_line
 from kvclient.output.table import TablePrinter
 from kvnode.pb.quota_pb2 import QuotaRule, QuotaUsage, QuotaUsageResponse
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, say, session
 
 __all__ = ["quota"]

@@ -10,7 +10,7 @@ from kvclient.output.go_text import quoted
 from kvclient.output.printer import AnswerView
 from kvnode.pb import auth_pb2, rpc_pb2
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import session, warn
 
 __all__ = ["role", "role_view"]

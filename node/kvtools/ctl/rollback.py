@@ -10,7 +10,6 @@ from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Point
 from kvtools.backup.rollback.plan import Mode, Outcome
 from kvtools.backup.rollback.sources import Past
-from kvtools.ctl.app import KvctlCommand
 from kvtools.ctl.archive_options import (
     GENERATION,
     SCRATCH,
@@ -20,6 +19,7 @@ from kvtools.ctl.archive_options import (
     with_archive,
     with_point,
 )
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, session

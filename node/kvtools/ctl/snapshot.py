@@ -15,7 +15,7 @@ from kvclient.output.printer import SavedFile
 from kvclient.output.stdout import write_line
 from kvclient.snapshot_file import save_snapshot
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, describe, session
 
 __all__ = ["progress", "restore", "snapshot"]

@@ -11,7 +11,7 @@ from kvnode.pb import rpc_pb2
 from kvnode.pb.history_pb2 import Lineage
 from kvnode.status import StatusCode
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.endpoint import ask_each, check_quorum
 from kvtools.ctl.session import CommandFailedError, say, session
 

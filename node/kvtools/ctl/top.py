@@ -10,7 +10,7 @@ from kvclient.client import Client
 from kvclient.output.printer import UnsupportedFormatError
 from kvclient.output.stdout import flush, is_terminal, write_line
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.top_screen import Screen
 from kvtools.ctl.values import DURATION

@@ -14,7 +14,7 @@ from typing import Final
 import click
 from kvclient.client import Client
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 
 __all__ = ["ui"]

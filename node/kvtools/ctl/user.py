@@ -8,7 +8,7 @@ from kvclient.output.go_text import quoted
 from kvclient.output.printer import AnswerView
 from kvclient.output.stdout import write_line
 
-from kvtools.ctl.app import LazyGroup
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.role import role_view
 from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.stdin import read_line, remaining_lines

@@ -18,7 +18,7 @@ from kvclient.output.stdout import flush, for_stderr
 from kvclient.watch import WatchBatch, Watcher
 from kvnode.pb import kv_pb2
 
-from kvtools.ctl.app import KvctlCommand
+from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.kv import key_range_of
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.ctl.unused import check_global_options, warn_of_options

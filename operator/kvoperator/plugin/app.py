@@ -7,7 +7,8 @@ from importlib import import_module
 from typing import Final
 
 import click
-from kvtools.ctl.app import LazyGroup, kvctl, run_tree
+from kvtools.ctl.app import kvctl, run_tree
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError
 
 from kvoperator.plugin.advice import with_context

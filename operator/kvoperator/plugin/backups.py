@@ -6,8 +6,8 @@ from typing import Final
 import click
 from click.shell_completion import CompletionItem
 from kvclient.output.go_text import size
-from kvtools.ctl.app import LazyGroup
 from kvtools.ctl.backup import backup as of_kvctl
+from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.rollback import undelete
 from kvtools.ctl.session import CommandFailedError
 
