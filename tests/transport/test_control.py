@@ -9,8 +9,8 @@ from kvnode.config.settings import TlsConfig
 from kvnode.raft.messages import Propose
 from kvnode.raft.types import MemberId
 from kvnode.transport import hangs, link
+from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.handshake import Purpose
-from kvnode.transport.listener import bind_peer_urls
 from kvnode.transport.peers import Peers
 from kvtest.certificates import TestAuthority
 from kvtest.members.peer_relay import PeerRelay

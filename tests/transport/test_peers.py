@@ -12,6 +12,7 @@ from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
 from kvnode.server.stats import MemberStats
 from kvnode.status import KvError, StatusCode
 from kvnode.transport import link, listener, peers
+from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.codec import encode_message
 from kvnode.transport.frames import (
     FRAME_HEAD_BYTES,
@@ -22,7 +23,6 @@ from kvnode.transport.frames import (
     request_frame,
 )
 from kvnode.transport.handshake import RefusedError, RefusedReason
-from kvnode.transport.listener import bind_peer_urls
 from kvnode.transport.peers import Peers, ask_cluster
 from kvtest.ports import free_port
 

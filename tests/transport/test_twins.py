@@ -8,10 +8,11 @@ from kvnode.raft.messages import Heartbeat, Message
 from kvnode.raft.types import MemberId
 from kvnode.server.stats import MemberStats
 from kvnode.transport import twins
+from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.handshake import Hello, Purpose, RefusedError
 from kvnode.transport.link import connect_to_peer
-from kvnode.transport.listener import PeerListener, bind_peer_urls
+from kvnode.transport.listener import PeerListener
 from kvnode.transport.peers import Peers
 
 CLUSTER = 77

@@ -1,7 +1,6 @@
 """The accepting side of peer connections: checks the caller, then passes its frames to the member."""
 
 import asyncio
-import errno
 import logging
 import socket
 import ssl
@@ -9,11 +8,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from kvnode.apply.levels import FEATURE_LEVEL
 from kvnode.config.settings import TlsConfig
-from kvnode.net.sockets import remove_stale_socket
 from kvnode.net.tls import CertificateCheck, ReloadingContext
 from kvnode.net.tls_log import log_rejected
 from kvnode.net.tls_names import names_of
@@ -22,6 +19,7 @@ from kvnode.net.tls_stream import TlsStream
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.server.ports import PeerHandler
 from kvnode.status import KvError, StatusCode
+from kvnode.transport.binding import is_tls
 from kvnode.transport.codec import MessageError, decode_message
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.frames import FRAME_HEAD_BYTES, PING, REQUEST_HEAD, RESPONSE_HEAD, FrameType, frame
@@ -30,7 +28,7 @@ from kvnode.transport.hangs import COUNTS
 from kvnode.transport.names import certificate_names_address
 from kvnode.transport.twins import Twins
 
-__all__ = ["PeerListener", "bind_peer_urls"]
+__all__ = ["PeerListener"]
 
 
 #: Close a connection that has not been identified as a member's in this time.
@@ -49,79 +47,6 @@ SNAPSHOT_CHUNK_TIMEOUT_S = 60.0
 _FOR_MESSAGES: Final = (Purpose.RAFT, Purpose.CONTROL)
 
 log = logging.getLogger(__name__)
-
-
-def bind_peer_urls(urls: Iterable[str], *, reuse_port: bool = False) -> list[tuple[str, socket.socket]]:
-    """Bind each address of each URL, so that a busy port is noticed before anything starts.
-
-    An address that is given with and without TLS is bound once, and both URLs get its sockets.
-    With ``reuse_port``, other processes that set it as well may listen on the same ports.
-
-    Raises:
-        OSError: An address can't be bound; ``filename`` is the URL.
-    """
-    bound: list[tuple[str, socket.socket]] = []
-    for url in urls:
-        shared = [sock for other, sock in bound if _is_twin(url, other)]
-        if shared:
-            bound += [(url, sock) for sock in shared]
-            continue
-        try:
-            addresses = _addresses(url)
-            missing = 0
-            for family, address in addresses:
-                try:
-                    bound.append((url, _bind(family, address, reuse_port, len(addresses) > 1)))
-                except OSError as error:
-                    # "localhost" may stand for ::1 on a machine without IPv6.
-                    missing += 1
-                    if error.errno == errno.EADDRINUSE or missing == len(addresses):
-                        raise
-        except OSError as error:
-            for _, sock in bound:
-                sock.close()
-            raise OSError(error.errno, error.strerror, url) from error
-    return bound
-
-
-def _is_tls(url: str) -> bool:
-    return urlsplit(url).scheme in ("https", "unixs")
-
-
-def _is_twin(one: str, other: str) -> bool:
-    """Return whether two URLs have the same address, one with TLS and one without."""
-    first, second = (url.partition("://")[2].rstrip("/") for url in (one, other))
-    return first == second and _is_tls(one) != _is_tls(other) and not first.endswith(":0")
-
-
-def _addresses(url: str) -> list[tuple[int, Any]]:
-    parts = urlsplit(url)
-    if parts.scheme in ("unix", "unixs"):
-        return [(socket.AF_UNIX, parts.netloc + parts.path)]
-    # As bytes: for text, Python imports the codec for international names, which takes 4 ms.
-    host = parts.hostname.encode("ascii") if parts.hostname else None
-    found: list[Any] = socket.getaddrinfo(host, parts.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    return [(each[0], each[4]) for each in dict.fromkeys(found)]
-
-
-def _bind(family: int, address: Any, reuse_port: bool, has_others: bool) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        if family == socket.AF_UNIX:
-            remove_stale_socket(address)
-        else:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if reuse_port:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        if family == socket.AF_INET6 and has_others:
-            # Otherwise [::] would claim the port of 0.0.0.0 too.
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        # Don't listen yet: until this member can answer, connections should be refused at once.
-        sock.bind(address)
-    except OSError:
-        sock.close()
-        raise
-    return sock
 
 
 class _Inbound:
@@ -197,10 +122,10 @@ class PeerListener:
         sockets = [each[1] for each in pairs]
         for url, sock in pairs:
             is_shared = sockets.count(sock) > 1
-            if is_shared and not _is_tls(url):
+            if is_shared and not is_tls(url):
                 continue
             context: ssl.SSLContext | None = None
-            if _is_tls(url):
+            if is_tls(url):
                 if self._tls is None:
                     raise ValueError(f"{url} needs a certificate")
                 context = ReloadingContext(self._tls).context

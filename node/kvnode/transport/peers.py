@@ -27,12 +27,13 @@ from kvnode.raft.messages import (
 from kvnode.server.ports import PeerHandler
 from kvnode.server.stats import PeerStats
 from kvnode.status import StatusCode
+from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.codec import encode_message, message_parts
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.frames import RESPONSE_HEAD, FrameType, frame, frame_parts, request_frame
 from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReason
 from kvnode.transport.link import PeerLink, PeerUnreachableError, connect_to_peer
-from kvnode.transport.listener import PeerListener, bind_peer_urls
+from kvnode.transport.listener import PeerListener
 from kvnode.transport.twins import Twins
 
 __all__ = ["Peers", "TcpNetwork", "ask_cluster"]
@@ -92,7 +93,7 @@ class Peers:
         self._closing: set[asyncio.Task[None]] = set()
 
     async def start(self, bound: Iterable[tuple[str, socket.socket]]) -> None:
-        """Listen on the sockets that ``listener.bind_peer_urls`` has bound."""
+        """Listen on the sockets that ``bind_peer_urls`` has bound."""
         await self._listener.start(bound)
 
     def set_peer(self, member_id: int, urls: Sequence[str]) -> None:
