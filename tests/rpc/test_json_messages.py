@@ -10,7 +10,8 @@ from google.protobuf import json_format
 from hypothesis import example, given
 from hypothesis import strategies as st
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.rpc.json.reader import JsonError, JsonSplitter, read_message
+from kvnode.rpc.json.reader import JsonError, read_message
+from kvnode.rpc.json.splitter import JsonSplitter
 from kvnode.rpc.json.syntax import syntax_error
 from kvnode.rpc.json.writer import write_message, write_status
 from kvtest.growth import assert_linear

@@ -13,7 +13,8 @@ from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.base.turn import Turn
 from kvnode.rpc.gateway.routes import MessageTypes
 from kvnode.rpc.json.pieces import Parts
-from kvnode.rpc.json.reader import JsonError, JsonSplitter, read_message
+from kvnode.rpc.json.reader import JsonError, read_message
+from kvnode.rpc.json.splitter import JsonSplitter
 from kvnode.rpc.json.writer import write_message
 from kvnode.rpc.stats import MethodStats, RpcStats
 from kvnode.server.memory import Account

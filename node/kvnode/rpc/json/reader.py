@@ -13,17 +13,15 @@ from __future__ import annotations
 import binascii
 import json
 import re
-from collections.abc import Iterator
 from json.decoder import scanstring  # type: ignore[attr-defined]  # has no type stub
 from typing import Any, Final, TypeVar
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from kvnode.base.pieces import add_piece
 from kvnode.rpc.json.syntax import UNEXPECTED_END, syntax_error
 
-__all__ = ["JsonError", "JsonSplitter", "read_message"]
+__all__ = ["JsonError", "as_text", "read_message"]
 
 MessageT = TypeVar("MessageT", bound=Message)
 
@@ -39,17 +37,6 @@ _SCALAR: Final = re.compile(rf"({_STRING})|({_NUMBER}){_DELIMITED}|(true|false|n
 _INTEGER: Final = re.compile(rf"(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([-+]?)0*([0-9]+))?{_DELIMITED}")
 #: Bytes that are not valid UTF-8, although JSON's grammar lets them pass.
 _NO_TEXT: Final = re.compile("[\udc80-\udcff]")
-
-#: Patterns for bytes as they arrive: the start of a value, a change of depth, the end of a word or number,
-#: and the content of a string.  They need no decoding: JSON's syntax is ASCII, which is never part of another
-#: character.
-_BEGINNING: Final = re.compile(rb"[^ \t\r\n]")
-_MARK: Final = re.compile(rb"[\[{\]}\"]")
-_DELIMITER: Final = re.compile(rb"[^-+._a-zA-Z0-9]")
-_IN_STRING: Final = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
-_BACKSLASH: Final = 0x5C
-#: An incomplete value is checked for mistakes up to this size.
-_CHECKED_BYTES: Final = 4096
 
 _BYTES: Final = FieldDescriptor.TYPE_BYTES
 _TEXT: Final = FieldDescriptor.TYPE_STRING
@@ -86,97 +73,11 @@ def read_message(data: bytes, message: MessageT) -> MessageT:
     Raises:
         JsonError: The value is invalid; the message may be partly filled.
     """
-    text = _decoded(data)
+    text = as_text(data)
     start = _skip_space(text, 0)
     if start < len(text):
         _read(text, start, message)
     return message
-
-
-class JsonSplitter:
-    """Splits data that arrive in pieces into JSON values; it looks at every byte only once."""
-
-    def __init__(self) -> None:
-        #: The value that is still arriving, and its size.
-        self._pieces: list[bytes] = []
-        self.held_bytes = 0
-        #: A backslash at the end of a piece: it escapes the first character of the next piece.
-        self._rest = b""
-        #: The pattern to search for next.  None between two values.
-        self._next: re.Pattern[bytes] | None = None
-        self._depth = 0
-        self._checked_bytes = 0
-
-    def feed(self, data: bytes) -> Iterator[bytes]:
-        """Yield the values that are complete now.  Empty ``data`` means that the stream ends.
-
-        The caller must take all values before it feeds more data.
-
-        Raises:
-            JsonError: The data are not JSON, or end within a value.
-        """
-        if not data:
-            if self._next is _DELIMITER:
-                yield self._whole(b"")
-            elif self._pieces:
-                raise JsonError(syntax_error(_decoded(self._whole(b""))) or UNEXPECTED_END)
-            return
-        data, self._rest = self._rest + data, b""
-        start = position = 0
-        while position < len(data):
-            if self._next is None:
-                match = _BEGINNING.search(data, position)
-                if match is None:
-                    return
-                start = position = match.start()
-                self._next = _MARK if match[0] in b'{["' else _DELIMITER
-            if self._next is _IN_STRING:
-                position = _IN_STRING.match(data, position).end()  # type: ignore[union-attr]  # always matches
-                if position == len(data):
-                    break
-                if data[position] == _BACKSLASH:
-                    self._rest, data = data[position:], data[:position]
-                    break
-                position += 1
-                self._next = _MARK
-            else:
-                match = self._next.search(data, position)
-                if match is None:
-                    break
-                position = match.end()
-                if match[0] == b'"' and self._next is _MARK:
-                    self._next = _IN_STRING
-                    continue
-                if self._next is _DELIMITER:
-                    # Words and numbers are never messages.  The error about them needs the text that follows.
-                    position = len(data)
-                else:
-                    self._depth += 1 if match[0] in b"{[" else -1
-            if self._depth <= 0:
-                yield self._whole(data[start:position])
-                start = position
-        if start < len(data):
-            self._keep(data[start:])
-
-    def _keep(self, piece: bytes) -> None:
-        self.held_bytes += len(piece)
-        if self._pieces:
-            add_piece(self._pieces, piece)
-        else:
-            self._pieces.append(piece)
-        # Report mistakes early: the client may be waiting.  Check again only when the size has doubled.
-        if 2 * self._checked_bytes <= self.held_bytes <= _CHECKED_BYTES:
-            self._checked_bytes = self.held_bytes
-            fault = syntax_error(_decoded(b"".join(self._pieces)))
-            if fault is not None and fault != UNEXPECTED_END:
-                raise JsonError(fault)
-
-    def _whole(self, piece: bytes) -> bytes:
-        value = b"".join((*self._pieces, piece))
-        self._pieces = []
-        self.held_bytes = self._checked_bytes = self._depth = 0
-        self._next = None
-        return value
 
 
 class _MismatchError(Exception):
@@ -211,7 +112,7 @@ def _fields_of(descriptor: Descriptor) -> dict[str, _Field]:
 _known_fields: dict[str, dict[str, _Field]] = {}
 
 
-def _decoded(data: bytes) -> str:
+def as_text(data: bytes) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 

@@ -1,0 +1,108 @@
+"""Finds where each JSON value of a streamed request ends."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode.base.pieces import add_piece
+from kvnode.rpc.json.reader import JsonError, as_text
+from kvnode.rpc.json.syntax import UNEXPECTED_END, syntax_error
+
+__all__ = ["JsonSplitter"]
+
+#: Patterns for bytes as they arrive: the start of a value, a change of depth, the end of a word or number,
+#: and the content of a string.  They need no decoding: JSON's syntax is ASCII, which is never part of another
+#: character.
+_BEGINNING: Final = re.compile(rb"[^ \t\r\n]")
+_MARK: Final = re.compile(rb"[\[{\]}\"]")
+_DELIMITER: Final = re.compile(rb"[^-+._a-zA-Z0-9]")
+_IN_STRING: Final = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
+_BACKSLASH: Final = 0x5C
+#: An incomplete value is checked for mistakes up to this size.
+_CHECKED_BYTES: Final = 4096
+
+
+class JsonSplitter:
+    """Splits data that arrive in pieces into JSON values; it looks at every byte only once."""
+
+    def __init__(self) -> None:
+        #: The value that is still arriving, and its size.
+        self._pieces: list[bytes] = []
+        self.held_bytes = 0
+        #: A backslash at the end of a piece: it escapes the first character of the next piece.
+        self._rest = b""
+        #: The pattern to search for next.  None between two values.
+        self._next: re.Pattern[bytes] | None = None
+        self._depth = 0
+        self._checked_bytes = 0
+
+    def feed(self, data: bytes) -> Iterator[bytes]:
+        """Yield the values that are complete now.  Empty ``data`` means that the stream ends.
+
+        The caller must take all values before it feeds more data.
+
+        Raises:
+            JsonError: The data are not JSON, or end within a value.
+        """
+        if not data:
+            if self._next is _DELIMITER:
+                yield self._whole(b"")
+            elif self._pieces:
+                raise JsonError(syntax_error(as_text(self._whole(b""))) or UNEXPECTED_END)
+            return
+        data, self._rest = self._rest + data, b""
+        start = position = 0
+        while position < len(data):
+            if self._next is None:
+                match = _BEGINNING.search(data, position)
+                if match is None:
+                    return
+                start = position = match.start()
+                self._next = _MARK if match[0] in b'{["' else _DELIMITER
+            if self._next is _IN_STRING:
+                position = _IN_STRING.match(data, position).end()  # type: ignore[union-attr]  # always matches
+                if position == len(data):
+                    break
+                if data[position] == _BACKSLASH:
+                    self._rest, data = data[position:], data[:position]
+                    break
+                position += 1
+                self._next = _MARK
+            else:
+                match = self._next.search(data, position)
+                if match is None:
+                    break
+                position = match.end()
+                if match[0] == b'"' and self._next is _MARK:
+                    self._next = _IN_STRING
+                    continue
+                if self._next is _DELIMITER:
+                    # Words and numbers are never messages.  The error about them needs the text that follows.
+                    position = len(data)
+                else:
+                    self._depth += 1 if match[0] in b"{[" else -1
+            if self._depth <= 0:
+                yield self._whole(data[start:position])
+                start = position
+        if start < len(data):
+            self._keep(data[start:])
+
+    def _keep(self, piece: bytes) -> None:
+        self.held_bytes += len(piece)
+        if self._pieces:
+            add_piece(self._pieces, piece)
+        else:
+            self._pieces.append(piece)
+        # Report mistakes early: the client may be waiting.  Check again only when the size has doubled.
+        if 2 * self._checked_bytes <= self.held_bytes <= _CHECKED_BYTES:
+            self._checked_bytes = self.held_bytes
+            fault = syntax_error(as_text(b"".join(self._pieces)))
+            if fault is not None and fault != UNEXPECTED_END:
+                raise JsonError(fault)
+
+    def _whole(self, piece: bytes) -> bytes:
+        value = b"".join((*self._pieces, piece))
+        self._pieces = []
+        self.held_bytes = self._checked_bytes = self._depth = 0
+        self._next = None
+        return value
