@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from kvclient.pickling import loads_old_pickles
+
 if TYPE_CHECKING:
     from kvnode.pb import history_pb2, rpc_pb2
 
@@ -87,6 +89,7 @@ class MemberState:
     errors: Sequence[str] = ()
 
 
+@loads_old_pickles
 @dataclass(frozen=True, slots=True)
 class ClusterState:
     """The cluster at a glance."""

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from kvclient.errors import KvClientError
+from kvclient.pickling import loads_old_pickles
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Snapshot
@@ -49,6 +50,7 @@ class Settings:
         return max(self.interval_s, min(5 * self.interval_s, 60))
 
 
+@loads_old_pickles
 @dataclass(slots=True)
 class Status:
     """How an archiver is doing.  Times are since 1970, by ``clock``; 0 means never."""
