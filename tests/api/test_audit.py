@@ -161,7 +161,7 @@ async def test_a_stream_is_recorded_with_its_user_if_its_token_arrives_late(
     member.holds_reads = True
     watch = audited.watch([("token", token)])
     await until(lambda: bool(member._held))
-    member.tokens.apply([TokenAssigned("root", token)])
+    member.tokens.apply([TokenAssigned("root", token, member.applier.auth.password_id("root"))])
     member.release()
     await watch.create(b"w")
     written = await records(log, path)

@@ -278,7 +278,7 @@ async def _of_stream(member: SecuredMember, case: Case, metadata: Metadata) -> s
             await call.write(request.SerializeToString())
         if case.path in WAITING:
             # The call returns nothing until there is a leader.
-            await _make_leader(member, case)
+            _make_leader(member, case)
         async with asyncio.timeout(DEADLINE_S):
             answer = await call.read()
         if answer is aio.EOF:
@@ -290,9 +290,11 @@ async def _of_stream(member: SecuredMember, case: Case, metadata: Metadata) -> s
         call.cancel()
 
 
-async def _make_leader(member: SecuredMember, case: Case) -> None:
+def _make_leader(member: SecuredMember, case: Case) -> None:
     assert isinstance(case.request, election.LeaderRequest)
-    await member.by("root", "KV/Put", pb.PutRequest(key=case.request.name + b"/lead", value=b"v"))
+    put = pb.PutRequest(key=case.request.name + b"/lead", value=b"v")
+    # Without a token, whose refusal would look like the observer's.
+    member.member.propose(CommandKind.PUT, put.SerializeToString(), lambda _: None, MEMBER)
 
 
 @pytest.fixture
@@ -349,9 +351,9 @@ async def test_an_outdated_signed_token_reaches_no_data(signed: SecuredMember, c
     old = {name: await signed.as_user(name) for name in ("both", "root")}
     gone = (("token", await signed.login("victim", "p")),)
     await signed.administer("UserDelete", pb.AuthUserDeleteRequest(name="victim"))
-    verdicts = {"gone": await verdict(signed, case, gone)}
+    assert await verdict(signed, case, gone) == (LET_IN if case.access == ANYBODY else INVALID)
     await signed.administer("UserAdd", pb.AuthUserAddRequest(name="victim", password="p"))
-    verdicts |= {name: await verdict(signed, case, tuple(metadata)) for name, metadata in old.items()}
+    verdicts = {name: await verdict(signed, case, tuple(metadata)) for name, metadata in old.items()}
     if isinstance(case.request, TopRequest | quota.QuotaUsageRequest):  # their answers name prefixes
         assert set(verdicts.values()) == {OLD}
     elif case.access in (ANYBODY, ANY_USER):
@@ -361,11 +363,11 @@ async def test_an_outdated_signed_token_reaches_no_data(signed: SecuredMember, c
         or case.path.startswith((KV, "/etcdserverpb.Watch/", LOCK, ELECTION))
     ) and not case.path.endswith("/Compact"):
         of_leases = case.path.startswith(LEASE)
-        assert verdicts == {"gone": OLD, "both": OLD, "root": LET_IN if of_leases else OLD}
+        assert verdicts == {"both": OLD, "root": LET_IN if of_leases else OLD}
     elif case.path.startswith(LEASE):
-        assert verdicts == {"gone": OLD, "both": OLD, "root": LET_IN}
+        assert verdicts == {"both": OLD, "root": LET_IN}
     else:
-        assert verdicts == {"gone": NOT_FOUND, "both": DENIED, "root": LET_IN}
+        assert verdicts == {"both": DENIED, "root": LET_IN}
 
 
 def test_the_table_in_the_documents_is_correct() -> None:
@@ -460,6 +462,33 @@ async def test_a_revoked_right_ends_at_once_for_every_method(
     assert verdicts == {
         f"{case.path} {case.what}": LET_IN if case.access in open_to else refused for case in CASES
     }
+
+
+async def test_a_new_password_ends_a_signed_token_for_every_method(signed: SecuredMember) -> None:
+    old = tuple(await signed.as_user("root"))
+    await signed.administer("UserChangePassword", pb.AuthUserChangePasswordRequest(name="root", password="p"))
+    for case in CASES:
+        assert await verdict(signed, case, old) == (LET_IN if case.access == ANYBODY else INVALID), case
+
+
+async def test_a_lagging_member_catches_up_before_root_administers(simple: SecuredMember) -> None:
+    local, linearizable = simple.member, simple.member.linearizable
+    of_one_member = ("/Defragment", "/Hash", "/HashKV", "/Snapshot", "/MoveLeader", "/Relay")
+    of_data = (KV, LEASE, LOCK, ELECTION, "/etcdserverpb.Watch/")
+    cases = {case.path: case for case in CASES if case.access == ROOT}
+
+    def catch_up(done: Callable[[None], None]) -> None:
+        local.tokens.clear()
+        done(None)
+
+    for path, case in cases.items():
+        if path.endswith(("/Compact", "/LeaseRevoke")) or not (
+            path.startswith(of_data) or path.endswith(of_one_member)
+        ):
+            local.linearizable = linearizable
+            old = (("token", await simple.login("root")),)
+            local.linearizable = catch_up
+            assert await verdict(simple, case, old) == INVALID, path
 
 
 async def test_an_open_watch_ends_without_its_permission_and_no_new_one_starts(

@@ -156,7 +156,11 @@ async def test_a_user_without_password_can_not_log_in(member: SecuredMember) -> 
         "auth: authentication failed, password was given for no password user",
     )
     change = pb.AuthUserChangePasswordRequest(name="cn", password="new")
-    await member.administer("UserChangePassword", change)
+    revision = member.member.applier.auth.revision
+    for user, reason in ("root", "delete the user and add it again"), ("both", "permission denied"):
+        _, text = await member.client.refused("Auth/UserChangePassword", change, await member.as_user(user))
+        assert text.endswith(reason)
+    assert member.member.applier.auth.revision == revision
     code, _ = await member.client.refused("Auth/Authenticate", credentials("cn", "new"))
     assert code == grpc.StatusCode.UNKNOWN
 
@@ -211,7 +215,6 @@ async def test_the_log_holds_no_password(member: SecuredMember) -> None:
         ("UserAdd", pb.AuthUserAddRequest(name="a", password=secret)),
         ("UserAdd", pb.AuthUserAddRequest(name="b", password=secret, options=options)),
         ("UserChangePassword", pb.AuthUserChangePasswordRequest(name="a", password=secret)),
-        ("UserChangePassword", pb.AuthUserChangePasswordRequest(name="b", password=secret)),
     ):
         await member.administer(method, request)
     await member.login("a", secret)
@@ -389,7 +392,8 @@ async def test_disabling_auth_ends_all_tokens(member: SecuredMember) -> None:
 async def test_a_signed_token_that_is_newer_than_this_member_reads_nothing(tmp_path: Path) -> None:
     """A lagging member must not decide by outdated users and roles."""
     async with secured(auth_token=jwt_config(tmp_path)) as member:
-        token = member.member.tokens.issue("both", member.member.applier.auth.revision + 1, "")
+        users = member.member.applier.auth
+        token = member.member.tokens.issue("both", users.revision + 1, "", users.password_id("both"))
         shown = (("token", token),)
         for request in (GET, pb.RangeRequest(key=b"r/1", serializable=True)):
             assert await member.client.refused("KV/Range", request, shown) == OLD
@@ -440,7 +444,7 @@ async def test_a_lagging_member_waits_until_it_knows_a_token(member: SecuredMemb
     stream = WatchStream(member.client, (("token", token),))
     await stream.send(create_request=pb.WatchCreateRequest(key=b"r/1"))
     await until(lambda: len(local._held) == 2)
-    local.tokens.apply([TokenAssigned("both", token)])
+    local.tokens.apply([TokenAssigned("both", token, local.applier.auth.password_id("both"))])
     local.release()
     assert len((await waiting).members) == 1
     assert (await stream.next()).created

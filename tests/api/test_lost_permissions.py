@@ -11,7 +11,7 @@ from kvnode.api.gate import Gate
 from kvnode.api.services.readers import Reader
 from kvnode.apply.commands import CommandKind, encode_as_user, encode_command
 from kvnode.auth.caller import MEMBER
-from kvnode.auth.errors import PermissionDeniedError
+from kvnode.auth.errors import InvalidTokenError, PasswordChangedError, PermissionDeniedError
 from kvnode.auth.records import User
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.election_pb2 import LeaderRequest, LeaderResponse
@@ -78,11 +78,37 @@ async def test_other_changes_and_expired_tokens_end_nothing(member: SecuredMembe
     member.member.elapsed_s = 10_000
     await as_root(member, "Auth/UserDelete", pb.AuthUserDeleteRequest(name="both"))
     await as_root(
-        member, "Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(name="reader", password="new")
+        member, "Auth/UserChangePassword", pb.AuthUserChangePasswordRequest(name="writer", password="new")
     )
     await as_root(member, "KV/DeleteRange", pb.DeleteRangeRequest(key=b"r/1"))
     assert (await stream.next()).events
     assert LeaderResponse.FromString(await observer.read()).kv.key == b"r/leased"
+
+
+async def test_a_new_password_ends_watches_and_observers(member: SecuredMember) -> None:
+    stream, observer = await watch(member), await observe(member)
+    change = pb.AuthUserChangePasswordRequest(name="reader")
+    for kind, request in (
+        (CommandKind.USER_CHANGE_PASSWORD, change),
+        (CommandKind.PUT, pb.PutRequest(key=b"r/1")),
+    ):
+        member.member.propose(kind, request.SerializeToString(), lambda _: None, MEMBER)
+    for read in stream.next, observer.read:
+        with pytest.raises(grpc.aio.AioRpcError, match="password has changed") as caught:
+            await read()
+        assert caught.value.code() == grpc.StatusCode.UNAVAILABLE
+
+
+async def test_a_new_password_counts_before_the_last_step_of_its_batch(member: SecuredMember) -> None:
+    applier, gate = member.member.applier, Gate(member.member)
+    call = SimpleNamespace(metadata=dict(await member.as_user("root")))
+    of_snapshot = Reader(gate, call)
+    of_snapshot.check_root()
+    applier.auth.change_password("root", b"new", applier.engine.batch())
+    with pytest.raises(PasswordChangedError):
+        of_snapshot.check_root()
+    with pytest.raises(InvalidTokenError):
+        gate.caller(call)
 
 
 async def test_only_the_watches_without_permission_end(member: SecuredMember) -> None:
@@ -132,9 +158,11 @@ async def test_the_user_of_a_certificate_loses_the_permission() -> None:
     reader = Reader(Gate(local), SimpleNamespace(common_name="ann", metadata={}))
     reader.admit(b"r", b"")
     auth, batch = local.applier.auth, local.applier.engine.batch()
-    auth.add_user(User("ann", b"", has_no_password=True), batch)
+    auth.add_user(User("ann", b"hash"), batch)
     auth.grant_role("ann", "root", batch)
     auth.is_enabled = True
+    assert reader.refusal(b"r", b"") is None
+    auth.change_password("ann", b"new", batch)
     assert reader.refusal(b"r", b"") is None
     auth.revoke_role("ann", "root", batch)
     assert isinstance(reader.refusal(b"r", b""), PermissionDeniedError)

@@ -275,7 +275,9 @@ def test_a_simple_token_ends_with_the_index_of_its_entry(machine):
     response = machine.raw(CommandKind.AUTHENTICATE, encode_authenticate("both", "Abc"))
     token = f"Abc.{machine.applier.applied_index}"
     assert response.token == token
-    assert machine.batches[-1].auth_events == [TokenAssigned("both", token)]
+    assert machine.batches[-1].auth_events == [
+        TokenAssigned("both", token, machine.applier.auth.password_id("both"))
+    ]
 
 
 def test_signed_tokens_are_not_stored(machine):

@@ -15,6 +15,7 @@ from typing import Any, Final
 import pytest
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
+from kvnode.auth.errors import CertificateOnlyError
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.election_pb2 import ProclaimRequest
 from kvtest.hunts.request_maker import Request, RequestMaker
@@ -114,6 +115,11 @@ class Side:
             else:
                 answers.append(f"{outcome[0].name}: {outcome[1]}")
             following = self._session.heard(following, outcome)
+        if answers[0] == f"FAILED_PRECONDITION: {CertificateOnlyError().message}":
+            # A known difference: etcd drops the password. Do so too, or the auth revisions would differ.
+            change = pb.AuthUserChangePasswordRequest.FromString(request.payloads[0])
+            change.password = ""
+            return self.ask(Request(request.path, (change.SerializeToString(),)))
         return answers[0]
 
     def call(self, method: str, request: Message) -> Any:

@@ -63,6 +63,20 @@ async def test_a_user_can_only_do_what_its_roles_allow(alice: Client) -> None:
         await alice.auth.add_user("mallory", "x")
 
 
+async def test_a_watch_outlives_a_new_password_only_if_its_client_has_it(root: Client, alice: Client) -> None:
+    async with alice.watch("alice/watched") as watch:
+        await outdate_tokens(root)
+        await root.put("alice/watched", "seen")
+        assert (await anext(watch)).events[0].kv.value == b"seen"
+        try:
+            await root.auth.change_password("alice", "another")
+            await root.put("alice/watched", "secret")
+            with pytest.raises(AuthenticationFailedError):
+                await anext(watch)
+        finally:
+            await outdate_tokens(root)
+
+
 async def test_a_wrong_password_fails_the_first_call(guarded: ClusterProcesses) -> None:
     async with Client(guarded.endpoints, credentials=Credentials("alice", "wrong")) as client:
         with pytest.raises(AuthenticationFailedError, match="invalid user ID or password"):

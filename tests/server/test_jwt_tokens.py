@@ -87,19 +87,20 @@ CLAIMS = {"username": "alice", "revision": 7, "exp": 2_000_000}
 @pytest.mark.parametrize("method", JWT_METHODS)
 def test_every_method_can_sign_and_verify_tokens(tmp_path, clock, method):
     tokens = JwtTokens(config_of(tmp_path, method), wall_s=lambda: clock.now_s)
-    token = tokens.issue("alice", 7, "")
+    token = tokens.issue("alice", 7, "", "id")
     assert tokens.caller(token, 9) == Caller("alice", 7)
     assert jwt.get_unverified_header(token)["alg"] == method
 
 
 def test_a_token_has_the_claims_of_etcd(tokens, clock):
-    body = tokens.issue("alice", 7, "").split(".")[1]
+    body = tokens.issue("alice", 7, "", "id").split(".")[1]
     claims = json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))
+    assert claims.pop("kvcluster_password_id") == "id"
     assert claims == {"username": "alice", "revision": 7, "exp": int(clock.now_s) + 300}
 
 
 def test_a_token_expires_even_if_it_was_used_before(tokens, clock):
-    token = tokens.issue("alice", 7, "")
+    token = tokens.issue("alice", 7, "", "id")
     assert tokens.caller(token, 7) is not None
     clock.now_s += 299
     assert tokens.caller(token, 7) is not None
@@ -167,9 +168,9 @@ def test_an_invalid_token_is_refused(tokens, token):
 def test_a_member_with_only_the_public_key_verifies_tokens(tmp_path, tokens, clock):
     public = write_public(tmp_path / "p.pem", RSA)
     checker = JwtTokens(JwtConfig(sign_method="RS256", public_key=public), wall_s=lambda: clock.now_s)
-    assert checker.caller(tokens.issue("alice", 7, ""), 7) == Caller("alice", 7)
+    assert checker.caller(tokens.issue("alice", 7, "", "id"), 7) == Caller("alice", 7)
     with pytest.raises(VerifyOnlyError) as caught:
-        checker.issue("alice", 7, "")
+        checker.issue("alice", 7, "", "id")
     assert caught.value.message == "auth: token signing attempted with verify-only key"
 
 
@@ -188,7 +189,7 @@ def test_the_public_key_can_be_in_a_certificate(tmp_path, tokens, clock):
     path = tmp_path / "cert.pem"
     path.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     checker = JwtTokens(JwtConfig(sign_method="RS256", public_key=path), wall_s=lambda: clock.now_s)
-    assert checker.caller(tokens.issue("alice", 7, ""), 7) == Caller("alice", 7)
+    assert checker.caller(tokens.issue("alice", 7, "", "id"), 7) == Caller("alice", 7)
 
 
 def test_invalid_keys_prevent_the_start(tmp_path):
@@ -221,7 +222,7 @@ def test_a_short_secret_works_but_causes_a_warning(tmp_path, caplog, clock):
     secret.write_bytes(b"short")
     tokens = JwtTokens(JwtConfig(sign_method="HS256", private_key=secret), wall_s=lambda: clock.now_s)
     assert "short" in caplog.text
-    assert tokens.caller(tokens.issue("alice", 7, ""), 7) == Caller("alice", 7)
+    assert tokens.caller(tokens.issue("alice", 7, "", "id"), 7) == Caller("alice", 7)
 
 
 def test_an_unknown_method_is_refused():

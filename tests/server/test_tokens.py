@@ -30,19 +30,19 @@ def test_the_prefix_of_a_token_has_sixteen_random_letters(tokens):
 
 
 def test_a_token_identifies_its_user_at_the_current_revision(tokens):
-    tokens.apply([TokenAssigned("alice", "abc.7")])
+    tokens.apply([TokenAssigned("alice", "abc.7", "id")])
     assert tokens.caller("abc.7", 5) == Caller("alice", 5)
     assert tokens.caller("abc.7", 6) == Caller("alice", 6)
 
 
 @pytest.mark.parametrize("token", ["", "abc", "abc.8", "abd.7", "abc.7 ", "abc.07", "ABC.7", "x" * 10_000])
 def test_other_tokens_identify_no_user(tokens, token):
-    tokens.apply([TokenAssigned("alice", "abc.7")])
+    tokens.apply([TokenAssigned("alice", "abc.7", "id")])
     assert tokens.caller(token, 5) is None
 
 
 def test_a_token_expires_when_it_is_not_used(tokens, clock):
-    tokens.apply([TokenAssigned("alice", "abc.7")])
+    tokens.apply([TokenAssigned("alice", "abc.7", "id")])
     for _ in range(5):
         clock.now_s += TTL_S - 1
         assert tokens.caller("abc.7", 1) is not None
@@ -53,23 +53,29 @@ def test_a_token_expires_when_it_is_not_used(tokens, clock):
 
 def test_expired_tokens_are_deleted(tokens, clock):
     for number in range(10):
-        tokens.apply([TokenAssigned("alice", f"abc.{number}")])
+        tokens.apply([TokenAssigned("alice", f"abc.{number}", "id")])
         clock.now_s += 1
     clock.now_s += TTL_S - 5
     assert tokens.caller("abc.9", 1) is not None
-    tokens.apply([TokenAssigned("alice", "abc.10")])
+    tokens.apply([TokenAssigned("alice", "abc.10", "id")])
     assert len(tokens) == 5
 
 
 def test_all_tokens_of_a_user_end_together(tokens):
-    tokens.apply([TokenAssigned("alice", "a.1"), TokenAssigned("bob", "b.2"), TokenAssigned("alice", "c.3")])
-    tokens.apply([UserInvalidated("alice"), TokenAssigned("alice", "d.4")])
+    tokens.apply(
+        [
+            TokenAssigned("alice", "a.1", "id"),
+            TokenAssigned("bob", "b.2", "id"),
+            TokenAssigned("alice", "c.3", "id"),
+        ]
+    )
+    tokens.apply([UserInvalidated("alice"), TokenAssigned("alice", "d.4", "id")])
     known = [token for token in ("a.1", "b.2", "c.3", "d.4") if tokens.caller(token, 1)]
     assert known == ["b.2", "d.4"]
 
 
 def test_disabling_auth_ends_all_tokens_of_users(tokens):
-    tokens.apply([TokenAssigned("alice", "a.1"), AuthDisabled()])
+    tokens.apply([TokenAssigned("alice", "a.1", "id"), AuthDisabled()])
     assert tokens.caller("a.1", 1) is None
 
 

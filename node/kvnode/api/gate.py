@@ -157,8 +157,9 @@ class Gate:
             return None
         token = token_of(call)
         if token is not None:
-            caller = self.member.tokens.caller(token, auth.revision)
-            if caller is None:
+            tokens = self.member.tokens
+            caller = tokens.caller(token, auth.revision)
+            if caller is None or tokens.is_revoked(token, auth):
                 raise InvalidTokenError
             return caller
         # Calls through a gateway come with the gateway's own certificate, which doesn't identify the user.

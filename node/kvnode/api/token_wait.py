@@ -5,12 +5,14 @@ It also answers unary calls whose handler raises ``KvError``.
 A client may log in at one member and continue at another that has not applied the login yet.  That member
 then waits for the token instead of refusing it.  The token says at which log index it was made, and the
 quorum knows whether the log is that long.  So an invented token costs one round of the quorum and no more.
+So does a signed token that seems revoked, because its password may be newer than this member's.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache, partial
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -20,6 +22,28 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = ["once_token_is_known", "refusal_of", "waiting_for_token"]
 
+#: Beginnings of the methods with which root changes the cluster or reads its users.  They ignore the caller's
+#: auth revision, so a member that lags must catch up to see whether the token is revoked.
+_ADMINISTRATION: Final = (
+    "/etcdserverpb.Auth/AuthDisable",
+    "/etcdserverpb.Auth/AuthEnable",
+    "/etcdserverpb.Auth/Role",
+    "/etcdserverpb.Auth/User",
+    "/etcdserverpb.Cluster/MemberAdd",
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.Lease/LeaseRevoke",
+    "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/Downgrade",
+    "/kvcluster.Follow/Step",
+    "/kvcluster.Quotas/Delete",
+    "/kvcluster.Quotas/List",
+    "/kvcluster.Quotas/Set",
+    "/kvcluster.Readers/Add",
+)
+
 
 def waiting_for_token(gate: Gate, method: Method) -> Method:
     """Return the method with these checks in front; while auth is off, they only read a flag.
@@ -27,7 +51,8 @@ def waiting_for_token(gate: Gate, method: Method) -> Method:
     The wrapper also turns a unary handler's ``KvError`` or ``DecodeError`` into a gRPC error.
     """
     if isinstance(method, UnaryMethod):
-        return method._replace(handler=_unary(gate, method.handler), client_of=gate.client_of)
+        handler = _unary(gate, method.handler, administers=method.path.startswith(_ADMINISTRATION))
+        return method._replace(handler=handler, client_of=gate.client_of)
     series = method.series
     if series is not None:
         # All streams share one handler.  A wrapper for each would leave a cycle behind.
@@ -41,7 +66,10 @@ def _is_ahead(gate: Gate, call: Call) -> bool:
     if not gate.applier.auth.is_enabled:
         return False
     token = token_of(call)
-    return token is not None and gate.member.tokens.index_of(token) > gate.applier.applied_index
+    if token is None:
+        return False
+    tokens, applier = gate.member.tokens, gate.applier
+    return tokens.index_of(token) > applier.applied_index or tokens.is_revoked(token, applier.auth)
 
 
 def once_token_is_known(gate: Gate, call: Call, then: Callable[[], None]) -> None:
@@ -63,7 +91,7 @@ async def refusal_of(gate: Gate, call: Call) -> KvError | None:
     return None
 
 
-def _unary(gate: Gate, handler: UnaryHandler) -> UnaryHandler:
+def _unary(gate: Gate, handler: UnaryHandler, *, administers: bool = False) -> UnaryHandler:
     member = gate.member
 
     def confirmed(payload: bytes, call: UnaryCall, error: KvError | None) -> None:
@@ -80,6 +108,10 @@ def _unary(gate: Gate, handler: UnaryHandler) -> UnaryHandler:
                     return
                 if len(payload) > ANONYMOUS_BYTES:
                     gate.caller(call)
+                if administers and not is_token_known and token_of(call) is not None:
+                    gate.check_service(call)
+                    member.consensus.linearizable(partial(confirmed, payload, call))
+                    return
             handler(payload, call)
         except DecodeError as error:
             # grpc-go's text

@@ -61,6 +61,7 @@ class TokenAssigned(NamedTuple):
 
     user: str
     token: str
+    password_id: str
 
 
 class UserInvalidated(NamedTuple):
@@ -218,7 +219,7 @@ class AuthCommands:
         # applied to know the token.
         token = f"{token_prefix}.{self._position()}" if token_prefix else ""
         if token:
-            self.events.append(TokenAssigned(name, token))
+            self.events.append(TokenAssigned(name, token, user.password_id()))
         return self._answer(pb.AuthenticateResponse(token=token), wants_answer)
 
     def _user_add(self, payload: bytes, wants_answer: bool) -> _Result:

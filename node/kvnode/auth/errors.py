@@ -11,9 +11,11 @@ __all__ = [
     "AuthFailedError",
     "AuthNotEnabledError",
     "AuthRevisionOldError",
+    "CertificateOnlyError",
     "InvalidManagementError",
     "InvalidTokenError",
     "NoPasswordUserError",
+    "PasswordChangedError",
     "PermissionDeniedError",
     "PermissionNotGivenError",
     "PermissionNotGrantedError",
@@ -104,6 +106,23 @@ class NoPasswordUserError(AuthError):
     text = "auth: authentication failed, password was given for no password user"
 
 
+class CertificateOnlyError(AuthError):
+    """A user who can only use a certificate can't get a password.  etcd reports success, and drops it."""
+
+    code = StatusCode.FAILED_PRECONDITION
+    text = "the user was added without a password and can't get one; delete the user and add it again"
+
+
+class PasswordChangedError(AuthError):
+    """Ends a stream whose token is older than its user's password.
+
+    The code makes clients open the stream again.  So those with the new password continue where they were.
+    """
+
+    code = StatusCode.UNAVAILABLE
+    text = "the user's password has changed; log in again"
+
+
 class PermissionNotGivenError(AuthError):
     """A grant request has no permission."""
 
@@ -140,7 +159,7 @@ class AuthNotEnabledError(AuthError):
 
 
 class InvalidTokenError(AuthError):
-    """This member doesn't know the token, or it has expired."""
+    """This member doesn't know the token, or it has expired or is revoked."""
 
     code = StatusCode.UNAUTHENTICATED
     text = "invalid auth token"

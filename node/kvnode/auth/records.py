@@ -1,5 +1,6 @@
 """Users and roles, and their stored form."""
 
+import hashlib
 from typing import Final, NamedTuple
 
 from kvnode.auth.ranges import OPEN_END
@@ -52,6 +53,13 @@ class User(NamedTuple):
     def is_root(self) -> bool:
         """Whether the user may do everything."""
         return ROOT in self.roles
+
+    def password_id(self) -> str:
+        """Return a text that changes whenever the password is set, even to the same one.
+
+        It is no help in guessing the password, because that needs the hash's 128 bits of salt.
+        """
+        return hashlib.sha256(b"password ID " + self.password_hash).hexdigest()[:32]
 
     def encode(self) -> bytes:
         return pb.User(

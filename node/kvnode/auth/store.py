@@ -66,6 +66,10 @@ class AuthStore:
         self._roles = {role.name: role for role in roles}
         self.revision = revision
         self.is_enabled = is_enabled
+        self._password_ids = {name: user.password_id() for name, user in self._users.items()}
+        #: Each user has had its password at least since this revision.  It isn't stored, so members differ,
+        #: and applying must not depend on it.
+        self._password_revisions = dict.fromkeys(self._users, revision)
         #: Cache by user; cleared by every change.
         self._allowed: dict[str, _Allowed] = {}
 
@@ -89,6 +93,15 @@ class AuthStore:
 
     def role(self, name: str) -> Role | None:
         return self._roles.get(name)
+
+    def password_id(self, name: str) -> str | None:
+        """``User.password_id``, from a cache; None if there is no such user."""
+        return self._password_ids.get(name)
+
+    def has_same_password(self, caller: Caller) -> bool:
+        """Whether this member knows that the user has kept its password since it was identified."""
+        revision = self._password_revisions.get(caller.user)
+        return revision is not None and revision <= caller.auth_revision
 
     def user_names(self) -> list[str]:
         """The names of all users, in order."""
@@ -229,7 +242,12 @@ class AuthStore:
         """Become a copy of ``source``."""
         for key in (*map(user_key, self._users), *map(role_key, self._roles), ENABLED_KEY):
             batch.delete(key)
-        self._users, self._roles = {}, {}
+        revisions = dict.fromkeys(source._users, source.revision)
+        for name, revision in self._password_revisions.items():
+            if self.password_id(name) == source.password_id(name):
+                revisions[name] = min(revision, source.revision)
+        self._password_revisions = revisions
+        self._users, self._roles, self._password_ids = {}, {}, {}
         for user in source._users.values():
             self._put_user(user, batch)
         for role in source._roles.values():
@@ -253,6 +271,7 @@ class AuthStore:
             raise UserExistsError
         self._put_user(user, batch)
         self._changed(batch)
+        self._password_revisions[user.name] = self.revision
 
     def delete_user(self, name: str, batch: WriteBatch) -> None:
         """Remove a user.
@@ -265,6 +284,8 @@ class AuthStore:
             raise InvalidManagementError
         self._user(name)
         del self._users[name]
+        del self._password_ids[name]
+        del self._password_revisions[name]
         batch.delete(user_key(name))
         self._changed(batch)
 
@@ -278,6 +299,7 @@ class AuthStore:
         kept = b"" if user.has_no_password else password_hash
         self._put_user(user._replace(password_hash=kept), batch)
         self._changed(batch)
+        self._password_revisions[name] = self.revision
 
     def grant_role(self, name: str, role: str, batch: WriteBatch) -> None:
         """Grant a role to a user, unless the user has it already.
@@ -392,6 +414,7 @@ class AuthStore:
 
     def _put_user(self, user: User, batch: WriteBatch) -> None:
         self._users[user.name] = user
+        self._password_ids[user.name] = user.password_id()
         batch.put(user_key(user.name), user.encode())
 
     def _put_role(self, role: Role, batch: WriteBatch) -> None:

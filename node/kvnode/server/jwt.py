@@ -1,7 +1,7 @@
 """Signed tokens, which anyone with the public key can verify.
 
-They survive restarts and need no memory, but can't be revoked before they expire.  The auth revision in each
-token protects data from outdated ones.
+They survive restarts and need no memory.  The auth revision in each token protects data from outdated ones.
+Other calls ignore that revision, so a token also says for which password it was issued.
 """
 
 import logging
@@ -22,6 +22,7 @@ from cryptography.x509 import load_pem_x509_certificate
 
 from kvnode.apply.auth_commands import AuthEvent
 from kvnode.auth.caller import Caller
+from kvnode.auth.store import AuthStore
 from kvnode.config.settings import JwtConfig
 from kvnode.server.errors import ExitCode, StartError
 from kvnode.status import KvError, StatusCode
@@ -32,6 +33,8 @@ logger = logging.getLogger(__name__)
 
 #: Higher than any real revision, and lower than the one that stands for members.
 _HIGHEST_REVISION: Final = 2**63 - 1
+
+_PASSWORD_CLAIM: Final = "kvcluster_password_id"
 
 #: Shortest secret that RFC 7518 section 3.2 allows for SHA-256.
 _SECRET_BYTES: Final = 32
@@ -65,12 +68,14 @@ class _Verified(NamedTuple):
     caller: Caller
     #: Seconds since the epoch, or None for never.
     expires_s: float | None
+    #: None in the tokens of etcd, of version 0.2.0 and of other issuers.
+    password_id: object
 
 
 class JwtTokens:
     """``server.tokens.Tokens`` with JSON web tokens (RFC 7519).
 
-    Claims, as in etcd: ``username``, ``revision``, ``exp``.
+    Claims, as in etcd: ``username``, ``revision``, ``exp``.  etcd ignores ``_PASSWORD_CLAIM``.
     """
 
     def __init__(self, config: JwtConfig, *, wall_s: Callable[[], float] = time.time) -> None:
@@ -94,29 +99,41 @@ class JwtTokens:
     def new_prefix(self) -> str:
         return ""
 
-    def issue(self, user: str, auth_revision: int, assigned: str) -> str:
+    def issue(self, user: str, auth_revision: int, assigned: str, password_id: str) -> str:
         if self._signing_key is None:
             raise VerifyOnlyError
         claims = {
             "username": user,
             "revision": auth_revision,
             "exp": int(self._wall_s() + self._ttl_s),
+            _PASSWORD_CLAIM: password_id,
         }
         return jwt.encode(claims, self._signing_key, algorithm=self._method)
 
     def caller(self, token: str, auth_revision: int) -> Caller | None:
-        found = self._verified.get(token)
+        found = self._verified.get(token) or self._remember(token)
         if found is None:
-            found = self._verify(token)
-            if found is None:
-                return None
-            self._verified[token] = found
-            if len(self._verified) > _CACHE_COUNT:
-                self._verified.popitem(last=False)
+            return None
         if found.expires_s is not None and found.expires_s <= self._wall_s():
             del self._verified[token]
             return None
         return found.caller
+
+    def is_revoked(self, token: str, auth: AuthStore) -> bool:
+        found = self._verified.get(token) or self._remember(token)
+        if found is None:
+            return False
+        if found.password_id is None:
+            return not auth.has_same_password(found.caller)
+        return found.password_id != auth.password_id(found.caller.user)
+
+    def _remember(self, token: str) -> _Verified | None:
+        found = self._verify(token)
+        if found is not None:
+            self._verified[token] = found
+            if len(self._verified) > _CACHE_COUNT:
+                self._verified.popitem(last=False)
+        return found
 
     def _verify(self, token: str) -> _Verified | None:
         try:
@@ -147,7 +164,7 @@ class JwtTokens:
             # Raises if the name can't be stored as text or a number is infinite.
             user.encode()
             caller = Caller(user, min(max(0, int(revision)), _HIGHEST_REVISION))
-            return _Verified(caller, None if expires is None else float(expires))
+            return _Verified(caller, None if expires is None else float(expires), claims.get(_PASSWORD_CLAIM))
         except (ValueError, OverflowError):
             return None
 

@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 from kvnode.apply.auth_commands import AuthDisabled, AuthEvent, TokenAssigned, UserInvalidated
 from kvnode.auth.caller import Caller
+from kvnode.auth.store import AuthStore
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import JwtConfig
 
@@ -28,13 +29,14 @@ class Tokens(Protocol):
         """Return the beginning of the next token; empty if tokens are not stored."""
         ...
 
-    def issue(self, user: str, auth_revision: int, assigned: str) -> str:
+    def issue(self, user: str, auth_revision: int, assigned: str, password_id: str) -> str:
         """Return the token for a user who has given the right password.
 
         Args:
             user: The user.
             auth_revision: The auth revision at which the password was checked.
             assigned: The token that the log assigned; empty if none.
+            password_id: That of the checked password.
 
         Raises:
             KvError: This member can't issue tokens.
@@ -46,6 +48,10 @@ class Tokens(Protocol):
 
         ``auth_revision`` is the current one, for tokens that don't contain theirs.
         """
+        ...
+
+    def is_revoked(self, token: str, auth: AuthStore) -> bool:
+        """Whether the token is genuine, but in ``auth`` its user is missing or has another password."""
         ...
 
     def index_of(self, token: str) -> int:
@@ -71,8 +77,8 @@ class SimpleTokens:
     def __init__(self, ttl_s: float, now_s: Callable[[], float]) -> None:
         self._ttl_s = ttl_s
         self._now_s = now_s
-        #: Token to user and expiry, least recently used first.
-        self._tokens: OrderedDict[str, tuple[str, float]] = OrderedDict()
+        #: Token to user, password ID and expiry, least recently used first.
+        self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._tokens)
@@ -80,21 +86,26 @@ class SimpleTokens:
     def new_prefix(self) -> str:
         return "".join(secrets.choice(_LETTERS) for _ in range(_PREFIX_LETTERS))
 
-    def issue(self, user: str, auth_revision: int, assigned: str) -> str:
+    def issue(self, user: str, auth_revision: int, assigned: str, password_id: str) -> str:
         return assigned
 
     def caller(self, token: str, auth_revision: int) -> Caller | None:
         found = self._tokens.get(token)
         if found is None:
             return None
-        user, expires_s = found
+        user, password_id, expires_s = found
         now_s = self._now_s()
         if expires_s <= now_s:
             del self._tokens[token]
             return None
-        self._tokens[token] = (user, now_s + self._ttl_s)
+        self._tokens[token] = (user, password_id, now_s + self._ttl_s)
         self._tokens.move_to_end(token)
         return Caller(user, auth_revision)
+
+    def is_revoked(self, token: str, auth: AuthStore) -> bool:
+        # ``apply`` forgets such a token only after a batch's last step, and calls arrive between steps.
+        found = self._tokens.get(token)
+        return found is not None and found[1] != auth.password_id(found[0])
 
     def index_of(self, token: str) -> int:
         _, dot, index = token.partition(".")
@@ -104,11 +115,11 @@ class SimpleTokens:
     def apply(self, events: Iterable[AuthEvent]) -> None:
         for event in events:
             match event:
-                case TokenAssigned(user, token):
+                case TokenAssigned(user, token, password_id):
                     self._drop_expired()
-                    self._tokens[token] = (user, self._now_s() + self._ttl_s)
+                    self._tokens[token] = (user, password_id, self._now_s() + self._ttl_s)
                 case UserInvalidated(user):
-                    for token in [token for token, (owner, _) in self._tokens.items() if owner == user]:
+                    for token in [token for token, (owner, _, _) in self._tokens.items() if owner == user]:
                         del self._tokens[token]
                 case AuthDisabled():
                     self._tokens.clear()
@@ -119,7 +130,7 @@ class SimpleTokens:
     def _drop_expired(self) -> None:
         now_s = self._now_s()
         while self._tokens:
-            token, (_, expires_s) = next(iter(self._tokens.items()))
+            token, (_, _, expires_s) = next(iter(self._tokens.items()))
             if expires_s > now_s:
                 return
             del self._tokens[token]

@@ -61,11 +61,14 @@ def plan_accounts(
         if is_takeover and account is not None and not account.has_password:
             changes.append(auth.DeleteUser(name))
             account = None
+        roles = account.roles if account is not None else frozenset()
         if account is None:
             changes.append(auth.AddUser(name, password))
         elif password is not None and not account.has_password and not is_kept:
+            # Revoke first: the password is refused if somebody has added the user again without one.
+            changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
+            roles &= {role}
             changes.append(auth.SetPassword(name, password))
-        roles = account.roles if account is not None else frozenset()
         if role not in roles:
             changes.append(auth.GrantRole(name, role))
         changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))

@@ -23,6 +23,7 @@ from kvnode.auth.caller import ANONYMOUS
 from kvnode.auth.errors import (
     AuthFailedError,
     AuthNotEnabledError,
+    CertificateOnlyError,
     NoPasswordUserError,
     RoleNotFoundError,
     UserNotFoundError,
@@ -96,17 +97,19 @@ class AuthService:
         member = self._member
         await member.consensus.confirm_linearizable()
         while True:
-            auth_revision = await self._check_password(request.name, request.password, host_of(call.peer))
+            user, auth_revision = await self._check_password(
+                request.name, request.password, host_of(call.peer)
+            )
             payload = encode_authenticate(request.name, member.tokens.new_prefix())
             answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
             if member.applier.auth.revision == auth_revision:
                 break
         response = cast(pb.AuthenticateResponse, answer)
-        response.token = member.tokens.issue(request.name, auth_revision, response.token)
+        response.token = member.tokens.issue(user.name, auth_revision, response.token, user.password_id())
         return response
 
-    async def _check_password(self, name: str, password: str, host: bytes) -> int:
-        """Return the auth revision at which the password was right."""
+    async def _check_password(self, name: str, password: str, host: bytes) -> tuple[User, int]:
+        """Return the user, and the auth revision at which the password was right."""
         auth = self._member.applier.auth
         if not auth.is_enabled:
             raise AuthNotEnabledError
@@ -117,11 +120,11 @@ class AuthService:
         flow = Flow(host + b" root" if name == ROOT else host, name)
         is_right = await self._passwords.matches(password, None if user is None else user.password_hash, flow)
         self._gate.meter.count(host, None, PART, self._passwords.cost_us)
-        if not is_right:
+        if user is None or not is_right:
             logger.warning("a login with a wrong name or password was refused", extra={"user": name[:100]})
             raise AuthFailedError
         self._hold.check_user(name)
-        return auth_revision
+        return user, auth_revision
 
     # Users.
 
@@ -137,7 +140,18 @@ class AuthService:
         password, request.password, request.hashedPassword = request.password, "", ""
         if password:
             request.hashedPassword = await self._hashed(password, call)
-        return await self._change(CommandKind.USER_CHANGE_PASSWORD, request, call)
+            await self._confirm_root(call)
+            self._check_takes_password(request.name)
+        response = await self._change(CommandKind.USER_CHANGE_PASSWORD, request, call)
+        if password:
+            self._check_takes_password(request.name)  # the user may have been added meanwhile
+        return response
+
+    def _check_takes_password(self, name: str) -> None:
+        """This can't be checked when the change is applied, because older members accept it."""
+        user = self._member.applier.auth.user(name)
+        if user is not None and user.has_no_password:
+            raise CertificateOnlyError
 
     async def user_get(self, request: pb.AuthUserGetRequest, call: Call) -> pb.AuthUserGetResponse:
         """Return a user's roles; only root and the user may ask."""

@@ -15,13 +15,13 @@ from kvnode.api.gate import Access, Gate
 from kvnode.api.load.cost import WRITTEN_BYTES_PER_US
 from kvnode.api.load.usage import PART
 from kvnode.api.port import Call, Method, RpcError, StreamCall, StreamMethod, UnaryMethod
+from kvnode.api.services.readers import Reader
 from kvnode.api.streams import Streams, parse
 from kvnode.api.version import ETCD_VERSION
 from kvnode.apply.alarms import UNKNOWN_MEMBER
 from kvnode.apply.checks import check_alarm
 from kvnode.apply.cluster_version import MinorVersion, encode_downgrade, parse_minor_version
 from kvnode.apply.commands import CommandKind
-from kvnode.auth.caller import ANONYMOUS
 from kvnode.pb.follow_pb2 import FollowRequest
 from kvnode.pb.rpc_pb2 import (
     AlarmMember,
@@ -185,8 +185,8 @@ class MaintenanceService:
 
     async def snapshot(self, call: StreamCall) -> None:
         """Stream the state, then the SHA-256 of everything that was streamed.  No part has a header."""
-        self._gate.admit(call, Access.ROOT)
-        caller = self._gate.caller(call) or ANONYMOUS
+        reader = Reader(self._gate, call)
+        reader.check_root()
         async for payload in call:
             parse(SnapshotRequest, payload)
             break
@@ -194,7 +194,7 @@ class MaintenanceService:
         version = str(self._member.applier.cluster_version.version)
         async with aclosing(self._member.snapshots.stream(_wants_etcd_format(call))) as chunks:
             async for chunk, remaining_bytes in chunks:
-                self._member.applier.auth.check_root(caller)  # the user may have lost the role meanwhile
+                reader.check_root()  # the user may have changed meanwhile
                 digest.update(chunk)
                 self._gate.meter.count(client, None, PART, len(chunk) // WRITTEN_BYTES_PER_US, 0, len(chunk))
                 part = SnapshotResponse(remaining_bytes=remaining_bytes, blob=chunk, version=version)

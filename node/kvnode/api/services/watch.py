@@ -26,7 +26,7 @@ from kvnode.api.port import REQUEST_OVERHEAD_BYTES, Method, StreamCall, StreamMe
 from kvnode.api.services.readers import Reader
 from kvnode.api.services.watch_room import STREAM_BYTES, WatchRoom, watch_bytes
 from kvnode.api.streams import Streams, parse
-from kvnode.auth.errors import AuthError
+from kvnode.auth.errors import AuthError, PasswordChangedError
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.mvcc.errors import CompactedError, WatchIdInUseError
@@ -379,6 +379,10 @@ class _WatchStream:
         """End the watches whose keys the user may no longer read."""
         for watch_id, watcher in list(self._watchers.items()):
             refusal = self._reader.refusal(watcher.key, watcher.range_end, deleted)
+            if isinstance(refusal, PasswordChangedError):
+                self._is_closed = True  # at once, because the stream may end a few turns later
+                self._end(refusal)
+                return
             if refusal is not None and self._watchers.get(watch_id) is watcher:
                 self._cancel(watch_id, _as_in_go(refusal))
             yield None
