@@ -399,6 +399,21 @@ async def test_no_restore_promotes_a_standby(site: Site) -> None:
     assert site.newest()["revision"]
 
 
+@pytest.mark.nightly
+async def test_a_running_archiver_notes_a_promotion(site: Site) -> None:
+    async with site.serving() as client:
+        await make_standby(client, 7)
+        async with site.archiving(client):
+            await site.noted("standby/1-up")
+            await control.force_switch(client)
+            await client.put("key", "own")
+            await site.noted("standby/2-lifted")
+    site.lose()
+    assert site.newest()["revision"]
+    async with site.serving() as client:
+        assert await value(client) == b"own"
+
+
 async def test_a_forced_switch_keeps_the_source_from_coming_back(site: Site) -> None:
     await site.live("old")
     source_id, archives = int(site.cluster_id, 16), site.archives
