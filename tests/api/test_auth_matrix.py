@@ -477,7 +477,8 @@ async def test_a_lagging_member_catches_up_before_root_administers(simple: Secur
     of_data = (KV, LEASE, LOCK, ELECTION, "/etcdserverpb.Watch/")
     cases = {case.path: case for case in CASES if case.access == ROOT}
 
-    def catch_up(done: Callable[[None], None]) -> None:
+    def catch_up(done: Callable[[None], None], *, is_urgent: bool) -> None:
+        assert is_urgent, "a flood of reads must not lock the administrator out"
         local.tokens.clear()
         done(None)
 

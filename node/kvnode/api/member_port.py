@@ -87,7 +87,7 @@ class ConsensusPort(Protocol):
         """Like ``propose``, for coroutines; raises ``KvError``."""
         ...
 
-    def linearizable(self, done: Callable[[KvError | None], None]) -> None:
+    def linearizable(self, done: Callable[[KvError | None], None], *, is_urgent: bool = False) -> None:
         """Call ``done(None)`` once local state contains everything that was committed before this call."""
         ...
 

@@ -22,26 +22,29 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = ["once_token_is_known", "refusal_of", "waiting_for_token"]
 
-#: Beginnings of the methods with which root changes the cluster or reads its users.  They ignore the caller's
-#: auth revision, so a member that lags must catch up to see whether the token is revoked.
+#: Changes whose log entries name no caller.  So a member that lags must catch up to see who is still root.
+_CHECKED_ONLY_HERE: Final = (
+    "/etcdserverpb.Cluster/MemberAdd",
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/etcdserverpb.Maintenance/Downgrade",
+    "/kvcluster.Readers/Add",
+)
+#: Beginnings of the other methods that change the cluster or read its users.  They check the current roles,
+#: but not the token's age, so a member that lags must catch up to see whether the token is revoked.
 _ADMINISTRATION: Final = (
     "/etcdserverpb.Auth/AuthDisable",
     "/etcdserverpb.Auth/AuthEnable",
     "/etcdserverpb.Auth/Role",
     "/etcdserverpb.Auth/User",
-    "/etcdserverpb.Cluster/MemberAdd",
-    "/etcdserverpb.Cluster/MemberPromote",
-    "/etcdserverpb.Cluster/MemberRemove",
-    "/etcdserverpb.Cluster/MemberUpdate",
     "/etcdserverpb.KV/Compact",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/etcdserverpb.Maintenance/Alarm",
-    "/etcdserverpb.Maintenance/Downgrade",
     "/kvcluster.Follow/Step",
     "/kvcluster.Quotas/Delete",
     "/kvcluster.Quotas/List",
     "/kvcluster.Quotas/Set",
-    "/kvcluster.Readers/Add",
 )
 
 
@@ -51,8 +54,7 @@ def waiting_for_token(gate: Gate, method: Method) -> Method:
     The wrapper also turns a unary handler's ``KvError`` or ``DecodeError`` into a gRPC error.
     """
     if isinstance(method, UnaryMethod):
-        handler = _unary(gate, method.handler, administers=method.path.startswith(_ADMINISTRATION))
-        return method._replace(handler=handler, client_of=gate.client_of)
+        return method._replace(handler=_unary(gate, method.handler, method.path), client_of=gate.client_of)
     series = method.series
     if series is not None:
         # All streams share one handler.  A wrapper for each would leave a cycle behind.
@@ -91,8 +93,13 @@ async def refusal_of(gate: Gate, call: Call) -> KvError | None:
     return None
 
 
-def _unary(gate: Gate, handler: UnaryHandler, *, administers: bool = False) -> UnaryHandler:
+def _unary(gate: Gate, handler: UnaryHandler, path: str = "") -> UnaryHandler:
     member = gate.member
+    is_checked_only_here = path in _CHECKED_ONLY_HERE
+    administers = is_checked_only_here or path.startswith(_ADMINISTRATION)
+
+    def needs_round(call: UnaryCall) -> bool:
+        return token_of(call) is not None or (is_checked_only_here and bool(call.common_name))
 
     def confirmed(payload: bytes, call: UnaryCall, error: KvError | None) -> None:
         if error is None:
@@ -104,13 +111,13 @@ def _unary(gate: Gate, handler: UnaryHandler, *, administers: bool = False) -> U
         try:
             if gate.applier.auth.is_enabled:
                 if not is_token_known and _is_ahead(gate, call):
-                    member.consensus.linearizable(partial(confirmed, payload, call))
+                    member.consensus.linearizable(partial(confirmed, payload, call), is_urgent=administers)
                     return
                 if len(payload) > ANONYMOUS_BYTES:
                     gate.caller(call)
-                if administers and not is_token_known and token_of(call) is not None:
+                if administers and not is_token_known and needs_round(call):
                     gate.check_service(call)
-                    member.consensus.linearizable(partial(confirmed, payload, call))
+                    member.consensus.linearizable(partial(confirmed, payload, call), is_urgent=True)
                     return
             handler(payload, call)
         except DecodeError as error:

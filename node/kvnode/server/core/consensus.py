@@ -216,15 +216,18 @@ class Consensus:
         else:
             self._reactions.raise_level(COMMAND_LEVELS[kind], go_on)
 
-    def linearizable(self, done: Callable[[KvError | None], None]) -> None:
-        """Call ``done(None)`` once this member has applied all that any member had applied before."""
+    def linearizable(self, done: Callable[[KvError | None], None], *, is_urgent: bool = False) -> None:
+        """Call ``done(None)`` once this member has applied all that any member had applied before.
+
+        If it ``is_urgent``, it works even while clients' reads are refused.
+        """
         if self.is_stopping:
             done(RequestTimeoutError())
             return
-        if self.refuses_clients:
+        if self.refuses_clients and not is_urgent:
             done(DiskStalledError())
             return
-        self._reads.add(done, self._loop.time())
+        self._reads.add(done, self._loop.time(), is_urgent=is_urgent, may_be_early=True)
         self.wake()
 
     async def propose_and_wait(

@@ -139,7 +139,7 @@ class LocalMember:
         else:
             done(self.apply(EntryKind.NORMAL, encode_command(kind, 1, payload)))
 
-    def linearizable(self, done: Callable[[KvError | None], None]) -> None:
+    def linearizable(self, done: Callable[[KvError | None], None], *, is_urgent: bool = False) -> None:
         if self.holds_reads:
             self._held.append(lambda: done(self.failure))
         else:
