@@ -13,7 +13,7 @@ from typing import Final, Protocol, Self, TypeVar
 
 from kvclient.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
-from kvclient.tokens import Credentials
+from kvclient.tokens import STAND_IN_SUFFIX, Credentials
 
 __all__ = ["DEFAULT_FOLDER", "FOLDER_VARIABLE", "Access", "FollowedSecret", "client_from_env"]
 
@@ -64,7 +64,7 @@ class Access:
         if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
             found = replace(found, endpoints=endpoints)
         # While a password changes, the Secret may name the user's stand-in.
-        names = {one.removesuffix("+next") for one in ((self.user or "").partition(":")[0], name)}
+        names = {one.removesuffix(STAND_IN_SUFFIX) for one in ((self.user or "").partition(":")[0], name)}
         is_own = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
         if name and password and not self.password and (is_own or self.user in (None, name)):
             found = replace(found, user=name, password=password)

@@ -18,9 +18,12 @@ from kvnode.pb import rpc_pb2
 
 from kvclient.errors import AuthenticationFailedError, KvClientError
 
-__all__ = ["Credentials", "Metadata", "Tokens", "token_metadata"]
+__all__ = ["STAND_IN_SUFFIX", "Credentials", "Metadata", "Tokens", "token_metadata"]
 
 Metadata = tuple[tuple[str, str], ...]
+
+STAND_IN_SUFFIX: Final = "+next"
+"""Ends the name of the user that has a KVUser's new password during the grace period."""
 
 _NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 _USER_EMPTY: Final = "etcdserver: user name is empty"
@@ -99,16 +102,14 @@ class Tokens:
         return self._locks[loop]
 
     async def _fetch(self) -> None:
+        before = self._credentials
         if self._latest is not None:
             self._credentials = self._latest()
         if self._credentials is None:
             self._token = ""
             return
-        request = rpc_pb2.AuthenticateRequest(
-            name=self._credentials.user, password=self._credentials.password
-        )
         try:
-            self._token = (await self._authenticate(request)).token
+            self._token = await self._log_in(self._credentials, before)
         except KvClientError as error:
             # A mounted Secret gets a new password up to a minute after the cluster.
             is_late = self.has_certificate and isinstance(error, AuthenticationFailedError)
@@ -116,6 +117,18 @@ class Tokens:
                 raise
             self._token = ""
         self._is_known = True
+
+    async def _log_in(self, latest: Credentials, before: Credentials | None) -> str:
+        request = rpc_pb2.AuthenticateRequest(name=latest.user, password=latest.password)
+        try:
+            return (await self._authenticate(request)).token
+        except AuthenticationFailedError:
+            if latest == before:
+                raise
+        # A pod may mount an edited Secret before the operator has put the stand-in's name into it.
+        request.name += STAND_IN_SUFFIX
+        self._credentials = Credentials(request.name, request.password)
+        return (await self._authenticate(request)).token
 
 
 def token_metadata(token: str) -> Metadata:

@@ -257,7 +257,7 @@ class Watcher:
                 await self._drop()
                 if is_cancelled():  # grpc has raised the stream's error instead
                     raise asyncio.CancelledError from None
-                if renewals and await self._connections.tokens.renewed_after(error, token):
+                if renewals and await self._logged_in_after(error, token, backoff):
                     renewals -= 1
                     continue
                 if _is_final(error):
@@ -270,6 +270,16 @@ class Watcher:
                 logger.debug(
                     "watch not established", extra={"reason": error.text, "endpoint": error.endpoint}
                 )
+            await asyncio.sleep(backoff.take_s())
+
+    async def _logged_in_after(self, error: KvClientError, token: str, backoff: Backoff) -> bool:
+        """A new password makes all its clients log in at once, so a running watch outwaits a busy member."""
+        while True:
+            try:
+                return await self._connections.tokens.renewed_after(error, token)
+            except KvClientError as failure:
+                if not self._was_established or _is_final(failure) or is_cancelled():
+                    raise
             await asyncio.sleep(backoff.take_s())
 
     async def _open(self, token: str) -> None:

@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 from kvclient import AuthenticationFailedError, Credentials, KvClientError, PermissionDeniedError, prefix
 from kvclient.aio import Client
+from kvnode.status import StatusCode
 from kvtest.processes import ClusterProcesses
 
 ROOT = Credentials("root", "root's password")
@@ -75,6 +76,22 @@ async def test_a_watch_outlives_a_new_password_only_if_its_client_has_it(root: C
                 await anext(watch)
         finally:
             await outdate_tokens(root)
+
+
+async def test_a_watch_outlives_a_member_that_is_too_busy_for_its_login(root: Client, alice: Client) -> None:
+    tokens = alice._connections.tokens
+    authenticate = tokens._authenticate
+
+    async def refuse_once(request: object) -> None:
+        tokens._authenticate = authenticate
+        raise KvClientError("etcdserver: too many requests", code=StatusCode.RESOURCE_EXHAUSTED)
+
+    async with alice.watch("alice/busy") as watch:
+        tokens._authenticate = refuse_once
+        await outdate_tokens(root)
+        await root.put("alice/busy", "seen")
+        assert (await anext(watch)).events[0].kv.value == b"seen"
+    assert tokens._authenticate is authenticate
 
 
 async def test_a_wrong_password_fails_the_first_call(guarded: ClusterProcesses) -> None:

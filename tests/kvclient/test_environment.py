@@ -99,6 +99,19 @@ async def test_a_running_client_reads_a_new_password(secret, guarded, authority)
         assert (await root.get("/shop/a")).value == b"2"
 
 
+async def test_a_watch_continues_if_the_secret_does_not_name_the_stand_in_yet(secret, guarded, authority):
+    mount(secret, guarded, authority.issue("nobody"))
+    fill(secret, username="shop+next", password="of the last change")
+    async with Client(**guarded) as root:
+        await root.auth.add_user("shop+next", "of the last change")
+        await root.auth.grant_role("shop+next", "shop")
+        async with Client.from_env() as client, client.watch("/shop/watched") as watch:
+            fill(secret, username="shop", password="edited")
+            await root.auth.change_password("shop+next", "edited")
+            await root.put("/shop/watched", "seen")
+            assert (await anext(watch)).events[0].kv.value == b"seen"
+
+
 async def test_a_running_kvctl_reads_a_new_password(secret, guarded, authority):
     mount(secret, guarded, authority.issue("nobody"))
     fill(secret, username="shop", password="before")
@@ -121,8 +134,10 @@ async def test_the_certificate_serves_until_the_new_password_is_mounted(secret, 
     async with Client(**guarded) as root, Client.from_env() as client:
         await root.auth.change_password("shop", "mounted")
         await client.put("/shop/b", "1")
-        await root.auth.change_password("shop", "not yet mounted")
-        await client.put("/shop/b", "2")
+        async with client.watch("/shop/b") as watch:
+            await root.auth.change_password("shop", "not yet mounted")
+            await client.put("/shop/b", "2")
+            assert (await anext(watch)).events[0].kv.value == b"2"
         assert (await root.get("/shop/b")).value == b"2"
     async with Client(**guarded, credentials=Credentials("shop", "wrong")) as client:
         with pytest.raises(AuthenticationFailedError):
