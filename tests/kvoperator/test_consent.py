@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
-from kvoperator.clients.kube import LEASES
+from kvoperator.clients.kube import LEASES, USERS
 from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
 from kvoperator.model.consent import ALLOW_SNAPSHOTS, ConsentPolicy, consent_for_snapshot
 from kvoperator.model.tls import IssuerRef
@@ -37,6 +37,30 @@ async def test_a_user_copies_only_a_secret_that_names_it(field: str) -> None:
     allow_users(world, "theirs", "mail, shop")
     await turns(world, 1)
     assert user_condition(world)["reason"] == "AllGood"
+
+
+@pytest.mark.parametrize(
+    ("users", "password", "reason"), [("", "new", "NotAllowed"), ("shop", "", "PasswordInvalid")]
+)
+async def test_a_blocked_user_loses_permissions_and_says_what_it_keeps(
+    users: str, password: str, reason: str
+) -> None:
+    world = await settled(1, auth={"managed": True})
+    set_secret(world, "theirs", {"password": "old"})
+    allow_users(world, "theirs")
+    add_user(world, passwordSecretRef={"name": "theirs"})
+    await turns(world, 1)
+    allow_users(world, "theirs", users)
+    set_secret(world, "theirs", {"password": password})
+    await turns(world, 1)
+    narrow = [{"prefix": "/a/", "access": "Read"}]
+    live = world.kube.find(USERS, NAMESPACE, "shop")
+    world.kube.update(USERS, live, lambda one: one["spec"].update(permissions=narrow))
+    await turns(world, 1)
+    assert world.accounts.permissions["kvuser:shop"] == {(b"/a/", b"/a0"): "read"}
+    assert read_secret(world, "shop")["password"] == "old"
+    assert user_condition(world)["reason"] == reason
+    assert "shop keeps its old login" in user_condition(world)["message"]
 
 
 async def test_an_own_authority_signs_only_for_the_users_that_it_names() -> None:

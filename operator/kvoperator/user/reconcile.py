@@ -71,8 +71,10 @@ class UserReconciler:
                 )
             # Of two KVUsers with the same user name, only one may find the name free.
             async with self._locks.setdefault((namespace, cluster.name, spec.identity.user), asyncio.Lock()):
-                await sync.run()
-            memory.checked = sync.checked
+                try:
+                    await sync.run()
+                finally:
+                    memory.checked = sync.checked
             return _POLL_S
         except SpecError as error:
             reason, message = UserReason.SPEC_INVALID, str(error)

@@ -8,7 +8,7 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.passwords import new_password, write_secret
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SECRETS, SERVICES, Manifest
-from kvoperator.model.auth import AuthStatus, password_problem
+from kvoperator.model.auth import AuthChange, AuthStatus, password_problem
 from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.user.cluster import UserCluster, read_accounts
@@ -44,6 +44,30 @@ class Sync:
 
     async def run(self) -> None:
         """Raises BlockedError, MemberError and KubeError."""
+        try:
+            await self._sync()
+        except BlockedError as error:
+            if error.reason is UserReason.CLUSTER_NOT_READY or not await self._sync_permissions():
+                raise
+            message = f"{self.spec.identity.user} keeps its old login until the KVUser is mended or deleted"
+            raise BlockedError(error.reason, f"{message}: {error}") from error
+
+    async def _sync_permissions(self) -> bool:
+        """A problem with a Secret must not preserve permissions. Return whether the KVUser has an account."""
+        made_in = (self.user.get("status") or {}).get("clusterID")
+        if made_in is None or made_in != hex_id((status := await self._auth_status()).cluster_id):
+            return False
+        if self.checked != (status, self.spec):
+            async with await self.cluster.accounts(self.tools) as accounts:
+                found = await read_accounts(accounts, self.spec.identity)
+                if found.user is None:
+                    return False
+                changes = plan_accounts(self.spec, found, None, keeps_old_password=False, is_takeover=False)
+                await self._change(accounts, changes)
+            self.checked = status, self.spec
+        return True
+
+    async def _sync(self) -> None:
         tools, spec, cluster = self.tools, self.spec, self.cluster
         if cluster.needs_secret(spec.secret_name):
             message = (
@@ -179,20 +203,22 @@ class Sync:
             keeps_old_password=keeps_old,
             is_takeover=not was_created and not knows_login,
         )
-        if changes:
-            await self.tools.guard.confirm()
-        for change in changes:
-            logger.info(
-                "acting", extra={"user": f"{self.cluster.namespace}/{identity.user}", "action": repr(change)}
-            )
-            await accounts.change(change)
-            self.tools.metrics.actions.labels(type(change).__name__, "done").inc()
+        await self._change(accounts, changes)
         if keeps_old:
             notes = replace(notes, pending=digest, pending_until_s=until_s)
         else:
             notes = Notes(keys=notes.keys, applied=digest)
         self.checked = None if changes else self._state(status, password, notes)
         return notes
+
+    async def _change(self, accounts: AccountsApi, changes: list[AuthChange]) -> None:
+        user = f"{self.cluster.namespace}/{self.spec.identity.user}"
+        if changes:
+            await self.tools.guard.confirm()
+        for change in changes:
+            logger.info("acting", extra={"user": user, "action": repr(change)})
+            await accounts.change(change)
+            self.tools.metrics.actions.labels(type(change).__name__, "done").inc()
 
     async def _report(self, secret: Manifest, status: AuthStatus, notes: Notes, tls_problem: str) -> None:
         spec, now_s = self.spec, self.tools.clock()

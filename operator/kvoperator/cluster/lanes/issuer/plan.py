@@ -108,6 +108,7 @@ def plan_issuer(context: Context, found: Found) -> Proposal[Apply | Delete]:
 def refuse_issuer(context: Context, problem: str) -> Proposal[Apply | Delete]:
     """Certificates that exist stay, because running members need their renewal."""
     generation = context.observed.generation
+    problem += ". Any Certificates that this cluster already has are renewed until you delete them"
     shown = condition(IssuerCondition.READY, False, _Reason.NOT_ALLOWED, problem, generation=generation)
     return Proposal(conditions=(shown,))
 
