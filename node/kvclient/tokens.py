@@ -58,6 +58,8 @@ class Tokens:
         self._latest = latest
         self.has_certificate = False
         """Whether to go on without a token if the password is refused."""
+        self.old_password: str | None = None
+        """Tried if the password is refused, for a copy of a cluster that doesn't have the new one yet."""
         self._credentials = credentials
         self._authenticate = authenticate
         self._token = ""
@@ -123,11 +125,14 @@ class Tokens:
         try:
             return (await self._authenticate(request)).token
         except AuthenticationFailedError:
-            if latest == before:
+            if self.old_password:
+                request.password = self.old_password
+            elif latest != before:
+                # A pod may mount an edited Secret before the operator has put the stand-in's name into it.
+                request.name += STAND_IN_SUFFIX
+                self._credentials = Credentials(request.name, request.password)
+            else:
                 raise
-        # A pod may mount an edited Secret before the operator has put the stand-in's name into it.
-        request.name += STAND_IN_SUFFIX
-        self._credentials = Credentials(request.name, request.password)
         return (await self._authenticate(request)).token
 
 

@@ -55,7 +55,7 @@ def _follow(**params: Any) -> None:
     context = click.get_current_context()
     warn_of_lone_password(params["from_user"], params["from_password"], "--from-")
     if context.invoked_subcommand is not None:
-        of_follower = "pass_on", "max_pause", "scratch_dir", "replace_copy_at"
+        of_follower = "pass_on", "max_pause", "scratch_dir", "replace_copy_at", "old_password"
         warn_of_options(of_follower, f"is for the kvctl that follows, not for {context.invoked_subcommand}")
         return
     warn_of_lone_password(session().user, session().password)
@@ -73,6 +73,7 @@ def _follow(**params: Any) -> None:
     logger.setLevel(logging.INFO)
 
     async def follow(target: Client) -> None:
+        target.tokens.old_password = params["old_password"]
         async with _source(params, credentials) as source:
             follower = Follower(
                 source,
@@ -141,6 +142,7 @@ migrate = LazyGroup(
         _source_option("from-key", "FILE", "Private key of --from-cert (PEM)."),
         _source_option("from-user", "NAME[:PASSWORD]", "User with the role root at the source."),
         _source_option("from-password", "PASSWORD", "Password of --from-user."),
+        _source_option("old-password", "PASSWORD", "The copy's password, if the source's has changed."),
         click.Option(
             ["--pass-on/--no-pass-on"],
             default=True,

@@ -58,6 +58,10 @@ class Follower:
         if self.spec.has_tls and (authorities := transport_of(self.spec).client.authorities):
             annotations[_AUTHORITIES] = authorities
         annotations[names.ANNOTATION_SPEC_HASH] = short_hash([labels, annotations, pod, secrets_hash])
+        if self.follow.auth_secret is not None and (login := self.spec.auth_secret) is not None:
+            # Not in the hash: only a new password at the source needs it, and that replaces the pod anyway.
+            old_password = secret_env(login, {"KVCTL_OLD_PASSWORD": "password"}, is_optional=True)
+            pod["containers"][0]["env"] += old_password
         metadata = {
             "name": name,
             "namespace": self.namespace,

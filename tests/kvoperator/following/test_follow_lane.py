@@ -325,6 +325,8 @@ async def test_root_has_the_password_of_the_source_until_the_promotion(chosen: s
         assert shown(world) == ("AllGood", "Following")
         assert read_secret(world, "demo-root-applied")["password"] == password
     assert world.follower.starts == 2
+    (old,) = (one for one in container(world)["env"] if one["name"] == "KVCTL_OLD_PASSWORD")
+    assert old["valueFrom"]["secretKeyRef"]["name"] == "demo-root-applied"
     world.follower.change(world, promote="Switch")
     await run(world)
     assert (world.accounts.passwords["root"], unmet_promise(world)) == (chosen or "second", "")

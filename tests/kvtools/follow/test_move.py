@@ -15,7 +15,7 @@ from kvclient.tokens import Credentials
 from kvclient.txn import op_delete, op_put
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvtest.certificates import TestAuthority
-from kvtest.following import caught_up, contents, eventually, following, last_steps
+from kvtest.following import FollowerProcess, caught_up, contents, eventually, following, last_steps
 from kvtest.processes import ClusterProcesses
 
 Start = Callable[..., ClusterProcesses]
@@ -249,3 +249,23 @@ async def test_only_a_new_cluster_follows_and_it_can_wait_for_that(start: Start,
     async with following(connect(old), connect(new)):
         assert (await control.switch(target)).phase == FollowState.SWITCHED
     await target.put("key", "2")
+
+
+async def test_a_follower_brings_its_own_new_password_to_the_copy(
+    start: Start, connect: Connect, tmp_path: Path
+) -> None:
+    old, new = start("kvnode", bcrypt_cost="4"), start()
+    first, second = Credentials("root", "first"), Credentials("root", "second")
+    source = connect(old, credentials=first)
+    await source.auth.add_user("root", "first")
+    await source.auth.grant_role("root", "root")
+    await source.auth.enable()
+    async with following(connect(old, credentials=first), connect(new, credentials=first)):
+        pass
+    await source.auth.change_password("root", "second")
+    source, target = connect(old, credentials=second), connect(new, credentials=second)
+    await source.put("key", "later")
+    flags = "--from-user=root:second", "--old-password=first"
+    with FollowerProcess(old.endpoints, new.endpoints, tmp_path / "follower.log", *flags):
+        await caught_up(source, target)
+        assert (await target.get("key")).value == b"later"
