@@ -1,6 +1,8 @@
 """The connection to one endpoint.  If it can't be established, the error says why."""
 
 import asyncio
+import os
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -68,7 +70,10 @@ class Connection:
         self._channel: aio.Channel | None = None
         self._choosing = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._users = 0
+        #: The uses of each channel.  A replaced one stays open until its last use has ended.
+        self._users: Counter[aio.Channel] = Counter()
+        #: The state of the TLS files that the channel was made with.
+        self.tls_stamp: object = None
         self.is_closed = False
 
     @asynccontextmanager
@@ -95,7 +100,7 @@ class Connection:
                 reason = "it sent no certificate in time"
                 raise ConnectionFailedError([(self.endpoint.text, reason)]) from None
             # Count this use before the first await, so that no other call replaces the channel.
-            self._users += 1
+            self._users[channel] += 1
             try:
                 if channel.get_state(try_to_connect=True) is not grpc.ChannelConnectivity.READY:
                     await self._dial(channel, deadline_s)
@@ -110,7 +115,7 @@ class Connection:
                     raise ClientClosedError from None
                 raise
             finally:
-                self._users -= 1
+                await self._release(channel)
         finally:
             if is_stream:
                 gate.streams.discard(drop)
@@ -123,10 +128,20 @@ class Connection:
 
     async def disconnect(self) -> None:
         """Close the channel.  The next use opens a new one."""
-        if self._channel is not None and not FORKS.is_broken:
-            channel, self._channel = self._channel, None
-            FORKS.unguarded.discard(channel)
-            await channel.close()
+        if not FORKS.is_broken:
+            current, self._channel = self._channel, None
+            for channel in {current, *self._users}:
+                await _close(channel)
+
+    def has_newer_files(self, tls_stamp: object) -> bool:
+        return tls_stamp is not None and _stamp(self._tls) not in (None, tls_stamp)
+
+    async def _release(self, channel: aio.Channel) -> None:
+        self._users[channel] -= 1
+        if not self._users[channel]:
+            del self._users[channel]
+            if channel is not self._channel:
+                await _close(channel)
 
     async def _adopt_loop(self) -> None:
         """A channel works only in the event loop that has opened it."""
@@ -142,12 +157,13 @@ class Connection:
         async with self._choosing:
             channel = self._channel
             if channel is not None:
-                is_failed = channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
-                if self._users or not is_failed:
+                if not self._should_replace(channel):
                     return channel
-                # A failed channel waits for its backoff before it connects again; a new one connects at once.
-                await self.disconnect()
+                self._channel = None
+                if not self._users[channel]:
+                    await _close(channel)
             check_real_threads()
+            self.tls_stamp = _stamp(self._tls)
             channel = await self._new_channel()
             FORKS.has_connected = True
             if self.is_closed:
@@ -157,6 +173,13 @@ class Connection:
             if not self._gate.is_guarded:
                 FORKS.unguarded.add(channel)
             return channel
+
+    def _should_replace(self, channel: aio.Channel) -> bool:
+        state = channel.get_state()
+        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and not self._users[channel]:
+            return True  # It waits for its backoff before it connects again; a new one connects at once.
+        # grpc would connect again with the old certificates.
+        return state is not grpc.ChannelConnectivity.READY and self.has_newer_files(self.tls_stamp)
 
     async def _new_channel(self) -> aio.Channel:
         wanted = self._options
@@ -248,6 +271,21 @@ class Connection:
         except aio.AioRpcError as error:
             if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 return error.details() or ""
+        return None
+
+
+async def _close(channel: aio.Channel | None) -> None:
+    if channel is not None and not FORKS.is_broken:
+        FORKS.unguarded.discard(channel)
+        await channel.close()
+
+
+def _stamp(tls: TlsConfig | None) -> object:
+    """Return a value that changes when one of the files is replaced."""
+    paths = [path for path in (tls.ca_file, tls.cert_file, tls.key_file) if path] if tls else []
+    try:
+        return [(each.st_mtime_ns, each.st_size, each.st_ino) for each in map(os.stat, paths)]
+    except OSError:
         return None
 
 

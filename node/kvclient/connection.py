@@ -158,6 +158,7 @@ class Connections:
         while True:
             order = self._order() if endpoint is None else [self.named(endpoint)]
             failures: list[KvClientError] = []
+            tls_stamp = order[0].tls_stamp
             try:
                 if is_read and len(order) > 1:
                     response = await self._hedged_round(order, method, request, deadline_s, failures)
@@ -182,6 +183,8 @@ class Connections:
             if not answers:
                 if endpoint is None and self._has_moved(order):
                     continue
+                if order[0].has_newer_files(tls_stamp) and loop.time() < deadline_s:
+                    continue  # the connection may have ended just as the call began
                 if not may_be_starting(failures) or loop.time() + backoff.pause_s >= start_deadline_s:
                     raise _merged(failures)
                 deadline_s += backoff.pause_s

@@ -48,8 +48,9 @@ _MAX_ERROR: Final = 1024
 @contextmanager
 def client_tls(directory: Path | None, more_authorities: str) -> Iterator[TlsConfig | None]:
     """The settings for a mounted Secret, with further authorities to trust."""
-    if directory is None:
-        yield None
+    if directory is None or not more_authorities:
+        # Not a copy, which would miss the Secret's next authority.
+        yield None if directory is None else client_config(directory)
         return
     with tempfile.NamedTemporaryFile("w", suffix=".crt") as authorities:
         print((directory / "ca.crt").read_text(), more_authorities, sep="\n", file=authorities, flush=True)
