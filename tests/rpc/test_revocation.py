@@ -1,5 +1,9 @@
-"""On both transports, a revocation covers whole chains and ends the calls that are running."""
+"""On both transports, a revocation covers whole chains and ends the calls that are running.
 
+Removing a CA retires its connections.
+"""
+
+import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -10,7 +14,7 @@ from grpc import aio
 from kvnode.api.port import StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
-from kvnode.net import tls_log, tls_revocation
+from kvnode.net import tls_log, tls_revocation, tls_trust
 from kvnode.rpc.grpcio import GrpcServer
 from kvnode.rpc.http2 import Http2Server
 from kvnode.rpc.tls import CallerCheck
@@ -78,6 +82,7 @@ async def site(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Site]:
     monkeypatch.setattr(tls_revocation, "POLL_S", 0.01)
+    monkeypatch.setattr(tls_trust, "POLL_S", 0.01)
     tls_log._intervals.clear()
     site = Site(tmp_path, request.param)
     site.port = await site.server.listen(parse_url("https://127.0.0.1:0"))
@@ -150,12 +155,62 @@ async def test_a_client_below_a_revoked_ca_is_refused(
     assert await method(b"x", timeout=120) == b"x"
 
 
-async def test_a_connection_outlasts_its_ca_file_but_not_a_revocation(site: Site) -> None:
+@pytest.mark.parametrize("site", [Http2Server], indirect=True)
+async def test_only_the_calls_of_a_removed_ca_end(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.05)
+    successor = authority()  # the same name
+    site.ca.write_bytes(joined(UPPER, successor))
+    stolen = await open_stream(site.connect(LEAF, LOWER))
+    other = await open_stream(site.connect(issue("new", successor)))
+    site.ca.write_bytes(successor.pem)
+    assert await stolen.code() is grpc.StatusCode.UNAVAILABLE
+    await echo(other)
+
+
+@pytest.mark.parametrize("site", [Http2Server], indirect=True)
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(authority("upper", ROOT, key=UPPER.key).pem, id="renewed"),
+        pytest.param(authority("upper", ROOT, key=UPPER.key, days=(-2, -1)).pem, id="expired"),
+        pytest.param(joined(authority(), UPPER), id="grown"),
+        pytest.param(ROOT.pem, id="the CA above"),
+        pytest.param(LOWER.pem, id="the CA below"),
+        pytest.param(joined(authority(), UPPER)[:-9], id="half written"),
+        pytest.param(b"", id="empty"),
+    ],
+)
+async def test_a_ca_file_that_removes_no_ca_ends_nothing(
+    site: Site, content: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    polls, poll = [], tls_trust.TrustedCas._poll
+    monkeypatch.setattr(tls_trust.TrustedCas, "_poll", lambda cas: polls.append(poll(cas)))
+    monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.0)
+    site.ca.write_bytes(UPPER.pem + b"\n" * 20)
+    stream = await open_stream(site.connect(LEAF, LOWER))
+    site.ca.write_bytes(content)
+    polls.clear()
+    await until(lambda: len(polls) > 3)
+    await echo(stream)
+
+
+async def test_a_ca_with_trust_settings_is_followed(site: Site) -> None:
+    for_clients = bytes.fromhex("300c300a06082b06010505070302")
+    text = ssl.DER_cert_to_PEM_cert(ROOT.der + for_clients)
+    site.ca.write_text(text.replace("CERTIFICATE", "TRUSTED CERTIFICATE"))
+    await open_stream(site.connect(LEAF, LOWER, UPPER))
+
+
+@pytest.mark.parametrize("site", [GrpcServer], indirect=True)
+async def test_with_grpcio_a_connection_outlasts_its_ca_but_not_a_revocation(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
     channel = site.connect(LEAF, LOWER, UPPER)
     first = await open_stream(channel)
     successor = authority("the next root")
     site.ca.write_bytes(successor.pem)
     other = await open_stream(site.connect(issue("new", successor)))
+    assert "restart this member" in caplog.text
     second = await open_stream(channel)
     site.revoke(ROOT, UPPER)
     await until(lambda: first.done() and second.done())

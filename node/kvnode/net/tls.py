@@ -20,6 +20,7 @@ from kvnode.net.tls_log import warn
 from kvnode.net.tls_names import common_name, describe, is_for, names_of, serves
 from kvnode.net.tls_openssl import accept_like_go
 from kvnode.net.tls_revocation import RevocationList
+from kvnode.net.tls_trust import TrustedCas
 
 __all__ = [
     "CertificateCheck",
@@ -306,6 +307,7 @@ class CertificateCheck:
     def __init__(self, config: TlsConfig) -> None:
         self._config = config
         self.revoked = RevocationList(config.crl_file) if config.crl_file is not None else None
+        self.trusted = TrustedCas(config.trusted_ca_file) if config.trusted_ca_file is not None else None
 
     def refusal(self, certificate: Mapping[str, Any] | None) -> str:
         """Return why the certificate's owner is refused, or an empty text."""

@@ -11,12 +11,21 @@ from typing import Any
 from kvnode.net.tls_files import has_issued
 from kvnode.net.tls_names import common_name
 
-__all__ = ["MAX_INTERMEDIATES", "ChainError", "Issuers", "checked_issuers", "issuers_above", "traced_issuers"]
+__all__ = [
+    "MAX_INTERMEDIATES",
+    "ChainError",
+    "Issuers",
+    "checked_issuers",
+    "is_anchored",
+    "issuers_above",
+    "traced_issuers",
+    "verified_chain",
+]
 
 #: The most CAs between a certificate and the trusted one.
 MAX_INTERMEDIATES = 10
-#: The tag of a certificate's extensions, and how the basic constraints begin (RFC 5280 section 4).
-_EXTENSIONS, _BASIC_CONSTRAINTS = 0xA3, bytes.fromhex("0603551d13")
+#: The tags of the version and the extensions, and how the basic constraints begin (RFC 5280 section 4).
+_VERSION, _EXTENSIONS, _BASIC_CONSTRAINTS = 0xA0, 0xA3, bytes.fromhex("0603551d13")
 
 #: The serial number and the issuer's name of each CA, in the form of ``ssl``.
 Issuers = tuple[tuple[str, Any], ...]
@@ -46,7 +55,7 @@ def checked_issuers(connection: ssl.SSLObject) -> Issuers:
 
 def issuers_above(connection: ssl.SSLObject) -> Issuers:
     """Return the trusted CAs above the other side's chain, which OpenSSL ends at the first trusted one."""
-    last = ssl.PEM_cert_to_DER_cert(_verified_chain(connection)[-1].public_bytes())
+    last = verified_chain(connection)[-1]
     trusted = frozenset(connection.context.get_ca_certs(binary_form=True))
     return traced_issuers(last, frozenset(), trusted) or ()
 
@@ -60,6 +69,7 @@ def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozense
     Raises:
         ChainError: The other side has sent too many certificates.
     """
+    trusted = frozenset(map(_without_trust_settings, trusted))
     if len(sent - trusted - {certificate}) > MAX_INTERMEDIATES + 1:
         raise ChainError(f"the chain has more than {MAX_INTERMEDIATES} intermediate CAs")
     chain = [certificate]
@@ -68,6 +78,39 @@ def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozense
             candidates = trusted if below in trusted else trusted | sent
             chain += [ca for ca in candidates.difference(chain) if has_issued(ca, below)]
     return None if trusted.isdisjoint(chain) else tuple(map(_serial_and_issuer, chain[1:]))
+
+
+def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
+    """Return the other side's certificate and its CAs up to the trusted one, as DER."""
+    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in _verified_chain(connection)]
+
+
+def is_anchored(chain: Sequence[bytes], trusted: frozenset[bytes]) -> bool:
+    """Return whether a chain that was once verified still leads to a trusted name and key, at any date."""
+    return any(_is_trusted(each, trusted) for each in reversed(chain))
+
+
+@lru_cache(maxsize=256)
+def _is_trusted(certificate: bytes, trusted: frozenset[bytes]) -> bool:
+    issuer, subject, key = _names_and_key(certificate)
+    cas = {_names_and_key(ca)[1:]: ca for ca in trusted}
+    return (subject, key) in cas or any(
+        name == issuer and has_issued(_without_trust_settings(ca), certificate)
+        for (name, _), ca in cas.items()
+    )
+
+
+@lru_cache(maxsize=1024)
+def _names_and_key(certificate: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the issuer, the subject and the public key.  A damaged certificate may have empty ones."""
+    fields = [content for tag, content in _elements(_unwrap(_unwrap(certificate))) if tag != _VERSION]
+    return (fields[2], fields[4], fields[5]) if len(fields) > 5 else (b"", b"", b"")
+
+
+def _without_trust_settings(der: bytes) -> bytes:
+    """Cut off what follows the certificate in a TRUSTED CERTIFICATE, which ``cryptography`` refuses."""
+    content = _unwrap(der)
+    return der[: der.index(content) + len(content)]
 
 
 def _serial_and_issuer(der: bytes) -> tuple[str, Any]:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.net.tls import CertificateCheck, DiallingContext
-from kvnode.net.tls_chain import ChainError, checked_issuers, issuers_above
+from kvnode.net.tls_chain import ChainError, checked_issuers, issuers_above, verified_chain
 from kvnode.net.tls_log import explain, log_dial_failure, log_rejected
 from kvnode.net.tls_openssl import take_refused
 from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
@@ -59,11 +59,12 @@ class TlsStream:
             established: Receives the result of the handshake.
             endpoint: For a server's log, who is expected to connect: ``client`` or ``peer``.
             check: What the protocol of a server checks callers with.  The stream ends if its list revokes the
-                other side's certificate later.  A client uses the check of its context.
+                other side's certificate later, or if the CA is removed.  A client uses its context's check.
         """
         if isinstance(context, DiallingContext):
             check = context.check
         self._revoked = check.revoked if check is not None else None
+        self._trusted = check.trusted if check is not None else None
         self._context = context
         self._server_name = server_name
         self._endpoint = endpoint
@@ -215,17 +216,29 @@ class TlsStream:
         if established is not None and not established.done():
             established.set_exception(error)
 
-    # Revocation.
+    # Revoked certificates and removed CAs.
 
     def _watch_certificate(self) -> None:
         if self._revoked is not None and self._certificate:
-            self._revoked.watch(self, self._certificate, self._cut_off)
+            self._revoked.watch(self, self._certificate, self.cut_off)
+        if self._trusted is not None and self._certificate:
+            self._trusted.watch(self, is_peer=self._endpoint == "peer" or self._server_name is not None)
 
     def _forget_certificate(self) -> None:
         if self._revoked is not None:
             self._revoked.forget(self)
+        if self._trusted is not None:
+            self._trusted.forget(self)
 
-    def _cut_off(self, reason: str) -> None:
+    def chain(self) -> list[bytes]:
+        return verified_chain(self._tls)
+
+    def retire(self) -> None:
+        """Ask the protocol above to move its work to a new connection, if it has a way to."""
+        if not self._is_closing and hasattr(self._protocol, "retire"):
+            self._protocol.retire()
+
+    def cut_off(self, reason: str) -> None:
         self._log(reason)
         # An orderly close would wait for the other side to read.
         self.abort()

@@ -151,6 +151,10 @@ class HttpConnection(asyncio.Protocol):
             # Clients of HTTP/1.1 send nothing while they read, so there is no need to wait for silence.
             Closing(transport, self._memory, self._closing, active_s=0.0, has_listed=self._has_listed)
 
+    def retire(self) -> None:
+        """Close after the next answer.  Closing an idle connection could fail a request that is under way."""
+        self._is_last = True
+
     def stop(self) -> None:
         """Close now if the connection is idle, and otherwise after the answer."""
         self._is_last = True

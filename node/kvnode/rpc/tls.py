@@ -9,7 +9,7 @@ from kvnode import pem
 from kvnode.api.port import RpcError
 from kvnode.config.settings import TlsConfig, TlsVersion
 from kvnode.net.tls import CertificateCheck, CertificateError, file_stamp, require_trusted, server_context
-from kvnode.net.tls_chain import ChainError, traced_issuers
+from kvnode.net.tls_chain import ChainError, is_anchored, traced_issuers
 from kvnode.net.tls_files import read_certificates, read_key
 from kvnode.net.tls_log import log_rejected, warn
 from kvnode.net.tls_names import common_name, describe
@@ -128,6 +128,7 @@ class CertificateFiles:
         _refuse_unknown_options(config)
         self.config = config
         self._stamp: tuple[tuple[int, int, int], ...] | None = None
+        self._trusted: frozenset[bytes] = frozenset()
 
     @property
     def wants_client_certificate(self) -> bool:
@@ -148,6 +149,9 @@ class CertificateFiles:
         trusted = read_certificates(ca_file) if ca_file is not None else None
         contents = Certificates(read_certificates(config.cert_file), read_key(config.key_file), trusted)
         self._stamp = stamp
+        before, self._trusted = self._trusted, frozenset(pem.certificates_in(trusted or b""))
+        if not all(is_anchored([ca], self._trusted) for ca in before):
+            warn("restart this member to end a removed CA's connections", "--rpc=grpcio can't close them")
         return contents
 
     def read_if_changed(self) -> Certificates | None:

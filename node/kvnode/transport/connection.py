@@ -55,6 +55,8 @@ class PeerConnection:
         self._on_frame = on_frame
         self._on_lost = on_lost
         self._on_open = on_open
+        #: Called again and again while the connection should be replaced, because its CA was removed.
+        self.on_retire: Callable[[PeerConnection], None] | None = None
         self._reader = FrameReader(HELLO_LIMIT_BYTES)
         self._transport: asyncio.Transport | None = None
         self._writable = asyncio.Event()
@@ -122,6 +124,10 @@ class PeerConnection:
         self._transport = None
         self._writable.set()
         self._on_lost(self)
+
+    def retire(self) -> None:
+        if self.on_retire is not None:
+            self.on_retire(self)
 
     def pause_writing(self) -> None:
         self.is_blocked = True

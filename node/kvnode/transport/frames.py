@@ -21,6 +21,7 @@ __all__ = [
     "PING",
     "REQUEST_HEAD",
     "RESPONSE_HEAD",
+    "RETIRE",
     "FrameError",
     "FrameReader",
     "FrameType",
@@ -36,6 +37,9 @@ _LENGTH_BYTES: Final = _LENGTH.size
 REQUEST_HEAD = struct.Struct(">QH")
 #: At the start of a RESPONSE's body: call ID, status code.
 RESPONSE_HEAD = struct.Struct(">QB")
+#: The body of a RESPONSE that asks the caller for a new connection.  No call has the ID 0, so members before
+#: version 0.3.0 ignore it.
+RETIRE: Final = RESPONSE_HEAD.pack(0, 0) + b"retire"
 
 #: Bytes of a frame before its body: length, checksum and type.
 FRAME_HEAD_BYTES: Final = _HEAD.size

@@ -22,7 +22,15 @@ from kvnode.server.stats import PeerStats
 from kvnode.status import KvError, StatusCode
 from kvnode.transport import hangs
 from kvnode.transport.connection import PeerConnection, dial
-from kvnode.transport.frames import FRAME_HEAD_BYTES, PING, RESPONSE_HEAD, FrameType, frame, request_frame
+from kvnode.transport.frames import (
+    FRAME_HEAD_BYTES,
+    PING,
+    RESPONSE_HEAD,
+    RETIRE,
+    FrameType,
+    frame,
+    request_frame,
+)
 from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReason
 
 __all__ = ["CallError", "PeerLink", "PeerUnreachableError", "connect_to_peer"]
@@ -144,6 +152,7 @@ class PeerLink:
         self._connection: PeerConnection | None = None
         self._control: PeerConnection | None = None
         self._control_task: asyncio.Task[None] | None = None
+        self._renewal: asyncio.Task[None] | None = None
         #: Whether the main connection's last ping, other than its first, was answered.
         self._passes_pings = False
         #: Whether a ping was answered on the last control connection.
@@ -217,6 +226,8 @@ class PeerLink:
         self._stats.is_connected = False
         if self._calls and answer_timeout_s and self.is_connected:
             await asyncio.wait(list(self._calls.values()), timeout=answer_timeout_s)
+        if self._renewal is not None:
+            self._renewal.cancel()
         if self._connection is not None:
             self._connection.close()
         await asyncio.gather(self._task, return_exceptions=True)
@@ -231,14 +242,7 @@ class PeerLink:
             try:
                 self._lost.clear()
                 self.connect_now.clear()
-                connection = await connect_to_peer(
-                    url,
-                    self._hello(self.member_id),
-                    self._context(),
-                    self._frame,
-                    self._connection_lost,
-                    local_host=self._local_host,
-                )
+                connection = await self._connect(self._hello(self.member_id))
             except RefusedError as error:
                 if error.reason is not RefusedReason.CERTIFICATE:  # already logged, at a bounded rate
                     self._on_refused(self.member_id, error)
@@ -259,7 +263,7 @@ class PeerLink:
                 log.info("connected to peer %x at %s", self.member_id, url)
                 self._stats.is_connected = True
                 if not connection.is_closed:
-                    await self._ping_until_lost(connection)
+                    await self._ping_until_lost()
                 self._close_control()
                 self._connection, self.connected_since_s = None, None
                 self._stats.is_connected = False
@@ -272,18 +276,59 @@ class PeerLink:
                     await self.connect_now.wait()
             pause_s = min(2 * pause_s, RECONNECT_MAX_S)
 
-    async def _ping_until_lost(self, connection: PeerConnection) -> None:
+    async def _connect(self, hello: Hello) -> PeerConnection:
+        connection = await connect_to_peer(
+            self.url, hello, self._context(), self._frame, self._connection_lost, local_host=self._local_host
+        )
+        connection.on_retire = self._retire
+        return connection
+
+    def _retire(self, connection: PeerConnection) -> None:
+        main = self._connection
+        if main is None or (connection is not main and connection is not self._control):
+            return
+        if self._renewal is None or self._renewal.done():
+            self._renewal = asyncio.get_running_loop().create_task(self._renew(main))
+
+    async def _renew(self, old: PeerConnection) -> None:
+        """Replace both connections without losing a message.  The old ones stay until a new one works."""
+        try:
+            new = await self._connect(self._hello(self.member_id))
+        except (RefusedError, OSError) as error:
+            log.debug("no new connection to peer %x: %r", self.member_id, error)
+            return
+        if old.is_closed or new.is_closed:
+            new.abort()
+            return
+        retired = [old] if self._control is None else [old, self._control]
+        self._connection = new
+        self._control = None
+        self._close_control()
+        log.info("renewed the connection to peer %x at %s", self.member_id, self.url)
+        # The answer to a ping shows that all earlier messages have arrived.
+        pings = [self._call(each, PING, b"", PING_INTERVAL_S) for each in retired]
+        try:
+            await asyncio.gather(*pings, return_exceptions=True)
+            if self._calls:
+                await asyncio.wait(list(self._calls.values()))
+        finally:
+            for connection in retired:
+                connection.close()
+
+    async def _ping_until_lost(self) -> None:
         """Measure the round trip regularly, and keep a control connection."""
         is_first = True
         while not self._lost.is_set():
             begun_s = time.perf_counter()
             try:
-                await self._call(connection, PING, b"", PING_INTERVAL_S)
+                await self.call(PING, b"", PING_INTERVAL_S)
             except KvError:
                 self._passes_pings = False
             else:
                 self._stats.round_trip_s.observe(time.perf_counter() - begun_s)
                 self._passes_pings = not is_first
+            connection = self._connection
+            assert connection is not None
             if not is_first and not connection.is_closed and connection.feature_level >= CONTROL_LEVEL:
                 self._open_control(connection)
             with contextlib.suppress(TimeoutError):
@@ -306,9 +351,7 @@ class PeerLink:
         while self._has_compared and not main.is_closed:
             self._has_compared = False
             try:
-                self._control = await connect_to_peer(
-                    self.url, hello, self._context(), self._frame, lambda _: None, local_host=self._local_host
-                )
+                self._control = await self._connect(hello)
                 await self._wait_for_hang(main)
                 log.warning("the connection to peer %x at %s hangs; replacing it", self.member_id, self.url)
                 main.abort()
@@ -345,7 +388,9 @@ class PeerLink:
             back.update(sent_bytes, main.received_bytes)
             compared_bytes = main.sent_bytes + control.sent_bytes
 
-    def _connection_lost(self, _: PeerConnection) -> None:
+    def _connection_lost(self, connection: PeerConnection) -> None:
+        if connection is not self._connection:
+            return
         self._lost.set()
         for answer in self._calls.values():
             if not answer.done():
@@ -356,6 +401,8 @@ class PeerLink:
             connection.abort()
             return
         self._stats.received_bytes += len(body) + FRAME_HEAD_BYTES
+        if body == RETIRE:
+            self._retire(connection)
         call_id, code = RESPONSE_HEAD.unpack_from(body)
         answer = self._calls.get(call_id)
         if answer is None or answer.done():

@@ -22,7 +22,15 @@ from kvnode.status import KvError, StatusCode
 from kvnode.transport.binding import is_tls
 from kvnode.transport.codec import MessageError, decode_message
 from kvnode.transport.connection import PeerConnection
-from kvnode.transport.frames import FRAME_HEAD_BYTES, PING, REQUEST_HEAD, RESPONSE_HEAD, FrameType, frame
+from kvnode.transport.frames import (
+    FRAME_HEAD_BYTES,
+    PING,
+    REQUEST_HEAD,
+    RESPONSE_HEAD,
+    RETIRE,
+    FrameType,
+    frame,
+)
 from kvnode.transport.handshake import Hello, HelloError, Purpose, RefusedError, RefusedReason
 from kvnode.transport.hangs import COUNTS
 from kvnode.transport.names import certificate_names_address
@@ -88,6 +96,10 @@ class _Chunks:
         if chunk is None:
             raise StopAsyncIteration
         return chunk
+
+
+def _ask_to_reconnect(connection: PeerConnection) -> None:
+    connection.write(frame(FrameType.RESPONSE, RETIRE))
 
 
 class PeerListener:
@@ -266,6 +278,8 @@ class PeerListener:
             if inbound.hello_timer is not None:
                 inbound.hello_timer.cancel()
         connection.write(frame(FrameType.WELCOME, FEATURE_LEVEL.to_bytes(4, "big")))
+        if hello.purpose in _FOR_MESSAGES:
+            connection.on_retire = _ask_to_reconnect
         if hello.purpose is Purpose.RAFT:
             self._on_caller(hello)
 

@@ -273,6 +273,10 @@ class Connection:
         for stream in list(self.sender.streams.values()):
             stream.stop()
 
+    def retire(self) -> None:
+        """Called by ``TlsStream`` when the client must connect again."""
+        self.drain()
+
     def drain(self) -> None:
         """Take no new calls, and close the connection after the last running one."""
         sender = self.sender

@@ -127,6 +127,7 @@ class Http2Server(ConnectionHost):
         """
         context: ssl.SSLContext | None = None
         check: CertificateCheck | None = None
+        call_check: CertificateCheck | None = None
         tls = self._config.client_tls
         if url.is_tls:
             if tls is None:
@@ -134,11 +135,12 @@ class Http2Server(ConnectionHost):
             if self._tls is None:
                 self._tls = ReloadingContext(tls, protocols=_PROTOCOLS)
             context = self._tls.context
+            check = CertificateCheck(tls)
             if tls.crl_file is not None or tls.allowed_hostnames or tls.allowed_common_names:
-                check = CertificateCheck(tls)
+                call_check = check
 
         plain = partial(_UndecidedConnection, self, None) if allows_plain else None
-        connect = accepting(partial(_UndecidedConnection, self, check), context, plain, check)
+        connect = accepting(partial(_UndecidedConnection, self, call_check), context, plain, check)
         connect = charged(connect, self.memory, is_tls=context is not None)
         return await serve_on(
             url, connect, self._listeners, opened=self._opened, reuse_port=self._config.socket_reuse_port

@@ -1,0 +1,95 @@
+"""Retires the connections whose CA was removed from the CA file."""
+
+import asyncio
+import re
+import time
+from itertools import islice
+from pathlib import Path
+from typing import Protocol
+
+from kvnode import pem
+from kvnode.net.tls_chain import is_anchored
+from kvnode.net.tls_log import warn
+
+__all__ = ["TrustedCas"]
+
+#: How often to read the file while connections are open.
+POLL_S = 1.0
+#: The most connections to check each time.  Thousands of new handshakes at once would delay heartbeats.
+BATCH = 250
+#: How long a client's running calls may take.  By default, a write times out sooner.
+CLIENT_GRACE_S = 10.0
+#: Members may get a new CA at different times: a kubelet takes up to two minutes to update a Secret.
+PEER_GRACE_S = 180.0
+
+_UNFINISHED = re.compile(rb"^-----BEGIN(?!.*-----END [A-Z0-9 ]+-----)", re.M | re.S)
+
+
+class Connection(Protocol):
+    def chain(self) -> list[bytes]: ...
+    def retire(self) -> None: ...
+    def cut_off(self, reason: str) -> None: ...
+
+
+class TrustedCas:
+    """Compares open connections with the CA file."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._content = b""
+        self._trusted: frozenset[bytes] = frozenset()
+        #: Each connection's grace.  The unchecked ones wait in line.
+        self._watched: dict[Connection, float] = {}
+        self._unchecked: dict[Connection, float] = {}
+        self._deadlines_s: dict[Connection, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch(self, connection: Connection, *, is_peer: bool) -> None:
+        """While the connection's CA is missing, retire it at each poll.  Cut it off when its grace ends."""
+        self._watched[connection] = self._unchecked[connection] = PEER_GRACE_S if is_peer else CLIENT_GRACE_S
+        if self._timer is None:
+            self._poll_later()
+
+    def forget(self, connection: Connection) -> None:
+        for known in self._watched, self._unchecked, self._deadlines_s:
+            known.pop(connection, None)
+        if not self._watched and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _poll_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
+
+    def _poll(self) -> None:
+        self._poll_later()
+        if not self._read():
+            return
+        now_s = time.monotonic()
+        for connection in list(islice(self._unchecked, BATCH)):
+            grace_s = self._unchecked.pop(connection)
+            if is_anchored(connection.chain(), self._trusted):
+                self._deadlines_s.pop(connection, None)
+            else:
+                self._deadlines_s.setdefault(connection, now_s + grace_s)
+                warn("retiring connections", f"their CA is no longer in {self._path}")
+        for connection, deadline_s in list(self._deadlines_s.items()):
+            if now_s < deadline_s:
+                connection.retire()
+            else:
+                self.forget(connection)
+                connection.cut_off("the certificate's CA is no longer trusted")
+
+    def _read(self) -> bool:
+        """Return whether the file is whole and unchanged.  A writer may pause between two certificates."""
+        try:
+            content = self._path.read_bytes()
+        except OSError:
+            content = b""
+        if content != self._content:
+            self._content = content
+            self._trusted = frozenset(() if _UNFINISHED.search(content) else pem.certificates_in(content))
+            self._unchecked |= self._watched
+            return False
+        if not self._trusted:
+            warn("keeping open connections", f"the CA file {self._path} is unreadable, empty or incomplete")
+        return bool(self._trusted)
