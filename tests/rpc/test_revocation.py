@@ -3,6 +3,7 @@
 Removing a CA retires its connections.
 """
 
+import asyncio
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -11,10 +12,11 @@ from typing import Any
 import grpc
 import pytest
 from grpc import aio
-from kvnode.api.port import StreamCall, StreamMethod, UnaryCall, UnaryMethod
+from kvnode.api.port import RpcError, StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
 from kvnode.net import tls_log, tls_revocation, tls_trust
+from kvnode.rpc import grpcio
 from kvnode.rpc.grpcio import GrpcServer
 from kvnode.rpc.http2 import Http2Server
 from kvnode.rpc.tls import CallerCheck
@@ -155,10 +157,10 @@ async def test_a_client_below_a_revoked_ca_is_refused(
     assert await method(b"x", timeout=120) == b"x"
 
 
-@pytest.mark.parametrize("site", [Http2Server], indirect=True)
 async def test_only_the_calls_of_a_removed_ca_end(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.05)
-    successor = authority()  # the same name
+    # The same name as the root's, where the transport can tell them apart.
+    successor = authority() if isinstance(site.server, Http2Server) else authority("next")
     site.ca.write_bytes(joined(UPPER, successor))
     stolen = await open_stream(site.connect(LEAF, LOWER))
     other = await open_stream(site.connect(issue("new", successor)))
@@ -167,7 +169,6 @@ async def test_only_the_calls_of_a_removed_ca_end(site: Site, monkeypatch: pytes
     await echo(other)
 
 
-@pytest.mark.parametrize("site", [Http2Server], indirect=True)
 @pytest.mark.parametrize(
     "content",
     [
@@ -201,19 +202,23 @@ async def test_a_ca_with_trust_settings_is_followed(site: Site) -> None:
     await open_stream(site.connect(LEAF, LOWER, UPPER))
 
 
-@pytest.mark.parametrize("site", [GrpcServer], indirect=True)
-async def test_with_grpcio_a_connection_outlasts_its_ca_but_not_a_revocation(
-    site: Site, caplog: pytest.LogCaptureFixture
-) -> None:
-    channel = site.connect(LEAF, LOWER, UPPER)
-    first = await open_stream(channel)
-    successor = authority("the next root")
-    site.ca.write_bytes(successor.pem)
-    other = await open_stream(site.connect(issue("new", successor)))
-    assert "restart this member" in caplog.text
-    second = await open_stream(channel)
-    site.revoke(ROOT, UPPER)
-    await until(lambda: first.done() and second.done())
+@pytest.fixture
+def young_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(grpcio, "CONNECTION_AGE_S", 1.0)
+
+
+@pytest.mark.usefixtures("young_connections")
+async def test_a_connection_of_a_removed_ca_takes_no_new_calls(site: Site) -> None:
+    kept = authority("kept")
+    site.ca.write_bytes(joined(ROOT, kept))
+    other = await open_stream(site.connect(issue("new", kept)))
+    method = site.connect(LEAF, LOWER, UPPER).unary_unary(UNARY)
+    assert await method(b"x", timeout=120) == b"x"
+    site.ca.write_bytes(kept.pem)
+    async with asyncio.timeout(120):
+        while (code := await method(b"x").code()) is grpc.StatusCode.OK:
+            await echo(other)
+    assert code is grpc.StatusCode.UNAVAILABLE
     await echo(other)
 
 
@@ -234,3 +239,17 @@ def test_grpcio_is_not_misled_by_the_sent_chain(tmp_path: Path, sent: list[Issue
     check.trust(ROOT.pem)
     security = {"transport_security_type": [b"ssl"], "x509_pem_cert": [LEAF.pem]}
     assert reason in check.refusal(security | {"x509_pem_cert_chain": [joined(*sent)]})
+
+
+async def test_with_grpcio_an_untraceable_call_ends_when_any_ca_is_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls_trust, "POLL_S", 0.01)
+    monkeypatch.setattr(tls_trust, "CLIENT_GRACE_S", 0.0)
+    kept, ca = authority("kept"), tmp_path / "ca"
+    ca.write_bytes(kept.pem)
+    check = CallerCheck(TlsConfig(cert_file=tmp_path, key_file=tmp_path, trusted_ca_file=ca))
+    check.trust(joined(ROOT, kept))
+    security = {"x509_pem_cert": [LEAF.pem], "x509_pem_cert_chain": [kept.pem]}
+    with pytest.raises(RpcError, match="no longer trusted"):
+        await check.while_trusted(security, "client", asyncio.Event().wait())

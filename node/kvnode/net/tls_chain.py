@@ -18,6 +18,7 @@ __all__ = [
     "checked_issuers",
     "is_anchored",
     "issuers_above",
+    "traced_chain",
     "traced_issuers",
     "verified_chain",
 ]
@@ -62,7 +63,13 @@ def issuers_above(connection: ssl.SSLObject) -> Issuers:
 
 @lru_cache(maxsize=256)
 def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> Issuers | None:
-    """Follow the signatures above a certificate.  Return None if they lead to no trusted one.  All are DER.
+    """Describe the CAs in ``traced_chain``, or return None if that is empty."""
+    chain = traced_chain(certificate, sent, trusted)
+    return tuple(map(_serial_and_issuer, chain[1:])) if chain else None
+
+
+def traced_chain(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> list[bytes]:
+    """Follow the signatures from a certificate up.  Return [] if they lead to no trusted one.  All are DER.
 
     The result has the CAs of every path, so that a client can't hide a revoked CA by sending another.
 
@@ -77,7 +84,7 @@ def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozense
         if not has_issued(below, below):
             candidates = trusted if below in trusted else trusted | sent
             chain += [ca for ca in candidates.difference(chain) if has_issued(ca, below)]
-    return None if trusted.isdisjoint(chain) else tuple(map(_serial_and_issuer, chain[1:]))
+    return [] if trusted.isdisjoint(chain) else chain
 
 
 def verified_chain(connection: ssl.SSLObject) -> list[bytes]:

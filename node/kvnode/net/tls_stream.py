@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.net.tls import CertificateCheck, DiallingContext
-from kvnode.net.tls_chain import ChainError, checked_issuers, issuers_above, verified_chain
+from kvnode.net.tls_chain import ChainError, checked_issuers, is_anchored, issuers_above, verified_chain
 from kvnode.net.tls_log import explain, log_dial_failure, log_rejected
 from kvnode.net.tls_openssl import take_refused
 from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
@@ -230,8 +230,8 @@ class TlsStream:
         if self._trusted is not None:
             self._trusted.forget(self)
 
-    def chain(self) -> list[bytes]:
-        return verified_chain(self._tls)
+    def is_anchored_in(self, trusted: frozenset[bytes]) -> bool:
+        return is_anchored(verified_chain(self._tls), trusted)
 
     def retire(self) -> None:
         """Ask the protocol above to move its work to a new connection, if it has a way to."""

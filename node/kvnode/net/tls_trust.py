@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Protocol
 
 from kvnode import pem
-from kvnode.net.tls_chain import is_anchored
 from kvnode.net.tls_log import warn
 
 __all__ = ["TrustedCas"]
@@ -26,7 +25,7 @@ _UNFINISHED = re.compile(rb"^-----BEGIN(?!.*-----END [A-Z0-9 ]+-----)", re.M | r
 
 
 class Connection(Protocol):
-    def chain(self) -> list[bytes]: ...
+    def is_anchored_in(self, trusted: frozenset[bytes]) -> bool: ...
     def retire(self) -> None: ...
     def cut_off(self, reason: str) -> None: ...
 
@@ -67,7 +66,7 @@ class TrustedCas:
         now_s = time.monotonic()
         for connection in list(islice(self._unchecked, BATCH)):
             grace_s = self._unchecked.pop(connection)
-            if is_anchored(connection.chain(), self._trusted):
+            if connection.is_anchored_in(self._trusted):
                 self._deadlines_s.pop(connection, None)
             else:
                 self._deadlines_s.setdefault(connection, now_s + grace_s)

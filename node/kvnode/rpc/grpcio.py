@@ -31,6 +31,10 @@ __all__ = ["GrpcServer"]
 RequestT = TypeVar("RequestT")
 AnswerT = TypeVar("AnswerT")
 
+#: After this time, a connection takes no new calls.  gRPC's core has no other way to ask a client for a new
+#: handshake, in which a removed CA is noticed.  Running calls continue.
+CONNECTION_AGE_S = 60.0
+
 _GRPC_CODES = {StatusCode(code.value[0]): code for code in grpc.StatusCode}
 
 
@@ -100,7 +104,7 @@ class GrpcServer:
             begun_s = now_s()
             try:
                 answer = await counted(
-                    stats, self._until_revoked(context, call.made(method.handler, request))
+                    stats, self._while_trusted(context, call.made(method.handler, request))
                 )
             except KvError as error:
                 return await context.abort(_GRPC_CODES[error.code], error.message)
@@ -122,7 +126,7 @@ class GrpcServer:
             call = _StreamCall(requests, context, self.stats, stats)
             self.stats.client(call.metadata.get(CLIENT_VERSION)).streams += 1
             try:
-                await counted(stats, self._until_revoked(context, method.handler(call)))
+                await counted(stats, self._while_trusted(context, method.handler(call)))
             except asyncio.CancelledError:
                 call.is_cancelled = True
                 raise
@@ -152,26 +156,24 @@ class GrpcServer:
 
         return check_and_serve
 
-    def _until_revoked(self, context: Any, serving: Awaitable[AnswerT]) -> Awaitable[AnswerT]:
-        """End the call if its certificate is revoked.  gRPC's core can't close a single connection."""
+    def _while_trusted(self, context: Any, serving: Awaitable[AnswerT]) -> Awaitable[AnswerT]:
+        """End the call if its certificate is revoked, or its CA removed."""
         callers = self._callers
-        if callers is None or not callers.has_revocation_list:
+        if callers is None:
             return serving
-        return callers.until_revoked(context.auth_context(), _address(context), serving)
+        return callers.while_trusted(context.auth_context(), _address(context), serving)
 
     def _credentials(self) -> grpc.ServerCredentials:
         tls = self._config.client_tls
         if tls is None:
             raise ValueError("an https URL needs a certificate and key")  # NodeConfig refuses this
         files = CertificateFiles(tls)
-        if tls.crl_file is not None or tls.allowed_hostnames or tls.allowed_common_names:
-            self._callers = self._callers or CallerCheck(tls)
+        callers = self._callers = self._callers or CallerCheck(tls)
 
         def configuration(
             contents: Any,
         ) -> grpc.ServerCertificateConfiguration:
-            if self._callers is not None:
-                self._callers.trust(contents.trusted_ca or b"")
+            callers.trust(contents.trusted_ca or b"")
             return grpc.ssl_server_certificate_configuration(
                 [(contents.key, contents.chain)], root_certificates=contents.trusted_ca
             )
@@ -207,6 +209,8 @@ def _options(config: NodeConfig) -> list[tuple[str, int]]:
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     ]
+    if config.client_tls is not None and config.client_tls.trusted_ca_file is not None:
+        options.append(("grpc.max_connection_age_ms", int(CONNECTION_AGE_S * 1000)))
     if config.grpc_keepalive_interval_s > 0:
         options.append(("grpc.keepalive_time_ms", int(config.grpc_keepalive_interval_s * 1000)))
     if config.grpc_keepalive_timeout_s > 0:

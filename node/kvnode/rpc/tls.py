@@ -2,14 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any, NamedTuple, TypeVar
 
 from kvnode import pem
 from kvnode.api.port import RpcError
 from kvnode.config.settings import TlsConfig, TlsVersion
 from kvnode.net.tls import CertificateCheck, CertificateError, file_stamp, require_trusted, server_context
-from kvnode.net.tls_chain import ChainError, is_anchored, traced_issuers
+from kvnode.net.tls_chain import ChainError, is_anchored, traced_chain, traced_issuers
 from kvnode.net.tls_files import read_certificates, read_key
 from kvnode.net.tls_log import log_rejected, warn
 from kvnode.net.tls_names import common_name, describe
@@ -33,7 +34,7 @@ class CallerCheck:
 
     def __init__(self, config: TlsConfig) -> None:
         self._check = CertificateCheck(config)
-        self.has_revocation_list = config.crl_file is not None
+        self._refuses = bool(config.crl_file or config.allowed_hostnames or config.allowed_common_names)
         #: Each version of the CA file, newest first.  Connections outlast the version that admitted them.
         self._trusted: tuple[frozenset[bytes], ...] = ()
 
@@ -48,6 +49,8 @@ class CallerCheck:
         Args:
             security: the call's ``auth_context()``, with the verified certificate if there is one.
         """
+        if not self._refuses:
+            return ""
         if b"ssl" not in security.get("transport_security_type", ()):
             return ""  # an http URL, where nobody has a certificate
         try:
@@ -57,40 +60,70 @@ class CallerCheck:
         except ValueError as error:
             return f"the client's certificate can't be read: {error}"
 
-    async def until_revoked(
+    async def while_trusted(
         self, security: Mapping[str, Iterable[bytes]], address: str, serving: Awaitable[AnswerT]
     ) -> AnswerT:
         """Await a call that ``refusal`` has just admitted.
 
         Raises:
-            RpcError: The caller's certificate was revoked meanwhile, and the call was cancelled.
+            RpcError: The call was cancelled, because its certificate was revoked or its CA removed.
         """
-        revoked, certificate = self._check.revoked, self._caller(security)
-        if revoked is None or certificate is None:
+        if not security.get("x509_pem_cert"):
             return await serving
-        limit, reason = asyncio.timeout(None), ""
-
-        def end(why: str) -> None:
-            nonlocal reason
-            reason = why
-            log_rejected("client", address, why)
-            limit.reschedule(0)
-
+        revoked, trusted = self._check.revoked, self._check.trusted
+        call = _WatchedCall(security, address, self._trusted)
         try:
-            async with limit:
-                revoked.watch(limit, certificate, end)
+            async with call.limit:
+                if revoked is not None and (certificate := self._caller(security)):
+                    revoked.watch(call, certificate, partial(call.cut_off, code=StatusCode.UNAUTHENTICATED))
+                if trusted is not None:
+                    trusted.watch(call, is_peer=False)
                 return await serving
         except TimeoutError:
-            if not reason:
+            if call.error is None:
                 raise
-            raise RpcError(StatusCode.UNAUTHENTICATED, reason) from None
+            raise call.error from None
         finally:
-            revoked.forget(limit)
+            for watcher in revoked, trusted:
+                if watcher is not None:
+                    watcher.forget(call)
 
     def _caller(self, security: Mapping[str, Iterable[bytes]]) -> Mapping[str, Any] | None:
-        if self.has_revocation_list and (content := b"".join(security.get("x509_pem_cert", ()))):
+        if self._check.revoked and (content := b"".join(security.get("x509_pem_cert", ()))):
             return _with_issuers(content, b"".join(security.get("x509_pem_cert_chain", ())), self._trusted)
         return _certificate(security)
+
+
+class _WatchedCall:
+    """Stands in for its connection, which gRPC's core can't close."""
+
+    def __init__(
+        self, security: Mapping[str, Iterable[bytes]], address: str, versions: tuple[frozenset[bytes], ...]
+    ) -> None:
+        self._security = security
+        self._address = address
+        self._versions = versions
+        self.limit = asyncio.timeout(None)
+        self.error: RpcError | None = None
+
+    def is_anchored_in(self, trusted: frozenset[bytes]) -> bool:
+        own = pem.certificates_in(b"".join(self._security["x509_pem_cert"]))[0]
+        sent = frozenset(pem.certificates_in(b"".join(self._security.get("x509_pem_cert_chain", ()))))
+        for version in self._versions:
+            with suppress(ChainError):
+                if chain := traced_chain(own, sent, version):
+                    return is_anchored(chain, trusted)
+        # Any of these may be its CA.
+        return all(is_anchored([ca], trusted) for version in self._versions for ca in version)
+
+    def retire(self) -> None:
+        """Do nothing: all connections have a maximum age."""
+
+    def cut_off(self, reason: str, code: StatusCode = StatusCode.UNAVAILABLE) -> None:
+        if self.error is None:
+            self.error = RpcError(code, reason)
+            log_rejected("client", self._address, reason)
+            self.limit.reschedule(0)
 
 
 @lru_cache(maxsize=1000)
@@ -128,7 +161,6 @@ class CertificateFiles:
         _refuse_unknown_options(config)
         self.config = config
         self._stamp: tuple[tuple[int, int, int], ...] | None = None
-        self._trusted: frozenset[bytes] = frozenset()
 
     @property
     def wants_client_certificate(self) -> bool:
@@ -149,9 +181,6 @@ class CertificateFiles:
         trusted = read_certificates(ca_file) if ca_file is not None else None
         contents = Certificates(read_certificates(config.cert_file), read_key(config.key_file), trusted)
         self._stamp = stamp
-        before, self._trusted = self._trusted, frozenset(pem.certificates_in(trusted or b""))
-        if not all(is_anchored([ca], self._trusted) for ca in before):
-            warn("restart this member to end a removed CA's connections", "--rpc=grpcio can't close them")
         return contents
 
     def read_if_changed(self) -> Certificates | None:
