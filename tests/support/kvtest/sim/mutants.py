@@ -302,8 +302,8 @@ MUTANTS = (
         "reader-asks-nobody",
         "as a reader, answers linearizable reads without asking the leader",
         "kvnode.server.core.consensus:Consensus.linearizable",
-        "self._reads.add(done, self._loop.time())",
-        "done(None) if self._state.is_reader else self._reads.add(done, self._loop.time())",
+        "self._reads.add(",
+        "done(None) if self._state.is_reader else self._reads.add(",
         "readers",
     ),
     Mutant(
