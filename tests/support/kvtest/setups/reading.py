@@ -104,7 +104,10 @@ class Launch:
         text = json.dumps(self._logged() | self._listed())
         for name, place in self.places.items():
             text = re.sub(rf"(?<=:){place}\b" if place.isdigit() else re.escape(place), f"${name}", text)
-        return {key: value for key, value in json.loads(text).items() if value != _USUAL.get(key)}
+        read = json.loads(text)
+        # Both programs sort URLs, so their order depends on the random ports.
+        read |= {key: sorted(urls) for key, urls in read.items() if key.lower().endswith("urls") and urls}
+        return {key: value for key, value in read.items() if value != _USUAL.get(key)}
 
     def _logged(self) -> dict[str, Any]:
         for line in self.member.log_text.splitlines():
