@@ -141,25 +141,37 @@ async def test_a_cluster_issuer_must_be_listed(policy: ConsentPolicy, reason: st
     assert world.is_settled() == bool(certificates)
 
 
+COMPANY = {"tls": {"issuerRef": {"name": "company", "kind": "ClusterIssuer"}}}
+ALLOWED = ConsentPolicy(issuers=frozenset({"apps/ClusterIssuer/company"}))
+
+
+async def certificates_under(world, policy):
+    world.reconciler.tools.consent = policy
+    for _ in range(25):
+        run_cert_manager(world)
+        await turns(world, 1)
+    return sorted(one["metadata"]["name"] for one in world.kube.all(CERTIFICATES, NAMESPACE))
+
+
 @pytest.mark.parametrize(("had_consent", "left"), [(True, 0), (False, 3)])
 async def test_withdrawn_consent_ends_the_renewals_and_keeps_the_secrets(had_consent, left):
-    world = World(1, replicas=1, spec={"tls": {"issuerRef": {"name": "company", "kind": "ClusterIssuer"}}})
-    allowed = ConsentPolicy(issuers=frozenset({"apps/ClusterIssuer/company"}))
-
-    async def certificates_under(policy):
-        world.reconciler.tools.consent = policy
-        for _ in range(25):
-            run_cert_manager(world)
-            await turns(world, 1)
-        return sorted(one["metadata"]["name"] for one in world.kube.all(CERTIFICATES, NAMESPACE))
-
-    names = await certificates_under(allowed if had_consent else WARN)
-    assert len(await certificates_under(ConsentPolicy())) == left
+    world = World(1, replicas=1, spec=COMPANY)
+    names = await certificates_under(world, ALLOWED if had_consent else WARN)
+    assert len(await certificates_under(world, ConsentPolicy())) == left
     assert ("aren't renewed" in world.condition("IssuerReady")["message"]) == had_consent
     assert world.condition("Ready")["reason"] == "IssuerNotAllowed"
     assert all(read_secret(world, name) for name in names)
-    assert await certificates_under(allowed) == names
+    assert await certificates_under(world, ALLOWED) == names
     assert world.condition("Ready")["reason"] == "AllGood"
+
+
+@pytest.mark.parametrize("change", [{"paused": True}, {"hibernated": True}, {"replicas": -1}])
+async def test_no_spec_keeps_the_renewals_after_a_withdrawal(change):
+    world = World(1, replicas=1, spec=COMPANY)
+    await certificates_under(world, ALLOWED)
+    world.change_spec(change)
+    assert len(await certificates_under(world, ALLOWED)) == 3
+    assert not await certificates_under(world, ConsentPolicy())
 
 
 def test_an_issuer_of_another_group_must_be_listed_whatever_its_kind() -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final
 from kvoperator.clients.warning_events import WarningReader
 from kvoperator.cluster.plan.changes import Attempts, Change
 from kvoperator.cluster.proposals import Proposals
+from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
 
@@ -49,6 +50,8 @@ class Memory:
     """When the operator began to delete the cluster's objects."""
     annotated_s: float = -inf
     """When the KVCluster last got missing annotations."""
+    checked_consent: ConsentPolicy | None = None
+    """The policy that the cluster's Certificates were last compared with."""
 
     def with_refused_growth(self, observed: Observed, spec: ClusterSpec, now_s: float) -> Observed:
         claims = []

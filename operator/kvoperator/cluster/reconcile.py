@@ -25,6 +25,7 @@ from kvoperator.cluster.execute import (
     key_of,
 )
 from kvoperator.cluster.inspection.read import inspect_certificates
+from kvoperator.cluster.lanes.issuer.withdrawal import end_renewals
 from kvoperator.cluster.lanes.table import Lane, all_lanes
 from kvoperator.cluster.memory import Memory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
@@ -89,6 +90,8 @@ class ClusterReconciler:
                 memory = self._memories[namespace, name] = Memory(
                     uid, WarningReader(tools.cache, tools.clock)
                 )
+            if memory.checked_consent != tools.consent and await end_renewals(tools, cluster):
+                memory.checked_consent = tools.consent
             if is_deleted(cluster):
                 return await continue_deletion(tools, cluster, memory)
             return await _Pass(tools, self._lanes, cluster, memory).run()

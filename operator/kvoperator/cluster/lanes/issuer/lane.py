@@ -1,7 +1,6 @@
 """The entry of this lane in the table. It makes no request for a cluster that never had an issuer."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 from kvoperator.base.kind import Tools
@@ -16,7 +15,6 @@ from kvoperator.cluster.lanes.issuer.plan import (
     plan_issuer,
     refuse_issuer,
     with_warning,
-    withdrawals,
 )
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
@@ -50,10 +48,9 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Apply | Delete]:
         if error.code != 404:
             raise
         found = Found(is_installed=False)
-    if not tools.consent.is_enforced:
-        return with_warning(context, plan_issuer(context, found, has_consent=not problem), problem)
-    proposal = refuse_issuer(context, found, problem) if problem else plan_issuer(context, found)
-    return replace(proposal, changes=tuple(withdrawals(context, found, tools.consent)) or proposal.changes)
+    if problem and tools.consent.is_enforced:
+        return refuse_issuer(context, found, problem)
+    return with_warning(context, plan_issuer(context, found, has_consent=not problem), problem)
 
 
 async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence[str]) -> Found:
@@ -76,9 +73,7 @@ async def _read(kube: KubeReader, namespace: str, cluster: str, wanted: Sequence
 async def _act(action: Apply | Delete, context: Context, tools: Tools) -> Sequence[Event]:
     namespace = context.observed.namespace
     if isinstance(action, Delete):
-        await tools.kube.delete(
-            CERTIFICATES, namespace, action.name, uid=action.uid, keeps_dependents=action.keeps_secret
-        )
+        await tools.kube.delete(CERTIFICATES, namespace, action.name, uid=action.uid)
     else:
         await tools.kube.apply(action.manifest, resource_version=action.version)
     tools.cache.forget_secrets(namespace)

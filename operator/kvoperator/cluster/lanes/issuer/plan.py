@@ -13,11 +13,11 @@ from kvoperator.manifests.issuer import certificates
 from kvoperator.manifests.metadata import Manifest, drift
 from kvoperator.model import names
 from kvoperator.model.conditions import condition
-from kvoperator.model.consent import ConsentCondition, ConsentPolicy
+from kvoperator.model.consent import ConsentCondition
 from kvoperator.model.status import from_timestamp
-from kvoperator.model.tls import IssuerRef
 
 __all__ = [
+    "HAD_CONSENT",
     "Apply",
     "Delete",
     "Found",
@@ -26,10 +26,9 @@ __all__ = [
     "plan_issuer",
     "refuse_issuer",
     "with_warning",
-    "withdrawals",
 ]
 
-_HAD_CONSENT: Final = f"{names.GROUP}/had-consent"
+HAD_CONSENT: Final = f"{names.GROUP}/had-consent"
 """On a Certificate. Those of version 0.2.0 lack it, so that an upgrade never ends their renewal."""
 _PATIENCE_S: Final = 30.0
 """cert-manager gives a new Certificate a status within seconds."""
@@ -57,8 +56,6 @@ class _Reason(StrEnum):
 class Delete:
     name: str
     uid: str
-    keeps_secret: bool = False
-    """Even if cert-manager has made the Certificate its owner."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,11 +74,11 @@ class Found:
     """The cluster's Certificates of issuers that the spec no longer names."""
 
 
-def plan_issuer(context: Context, found: Found, *, has_consent: bool = True) -> Proposal[Apply | Delete]:
+def plan_issuer(context: Context, found: Found, *, has_consent: bool) -> Proposal[Apply | Delete]:
     wanted, cluster = certificates(context.spec, context.observed), context.observed.name
     if has_consent:
         for manifest in wanted:
-            manifest["metadata"]["annotations"] = {_HAD_CONSENT: "true"}
+            manifest["metadata"]["annotations"] = {HAD_CONSENT: "true"}
 
     def report(reason: _Reason, message: str, *changes: Change[Apply | Delete]) -> Proposal[Apply | Delete]:
         is_well, generation = reason is _Reason.ISSUED, context.observed.generation
@@ -114,22 +111,10 @@ def plan_issuer(context: Context, found: Found, *, has_consent: bool = True) -> 
     return report(_Reason.ISSUED, "cert-manager renews the certificates")
 
 
-def withdrawals(context: Context, found: Found, consent: ConsentPolicy) -> list[Change[Apply | Delete]]:
-    """End the renewals that have lost their consent. Members serve until their certificates expire."""
-    return [
-        _change(Delete(name, one["metadata"]["uid"], keeps_secret=True), name, "deleting")
-        for name, one in {**found.certificates, **found.former}.items()
-        if _is_of(context.observed.name, one)
-        and _HAD_CONSENT in (one["metadata"].get("annotations") or ())
-        and not one["metadata"].get("deletionTimestamp")
-        and consent.issuer_problem(context.observed.namespace, IssuerRef(**one["spec"]["issuerRef"]))
-    ]
-
-
 def refuse_issuer(context: Context, found: Found, problem: str) -> Proposal[Apply | Delete]:
     generation = context.observed.generation
     if found.certificates:
-        problem += ". Certificates that never had consent are renewed until you delete them"
+        problem += ". The cluster's Certificates are renewed until you delete them"
     elif found.secrets:
         problem += ". Until then, the certificates aren't renewed, and the cluster stops when they expire"
     shown = condition(IssuerCondition.READY, False, _Reason.NOT_ALLOWED, problem, generation=generation)

@@ -1,0 +1,40 @@
+"""Ends the renewal of certificates whose issuer has lost its consent.
+
+This isn't part of the lane, or the cluster's author could keep them with a paused or invalid spec.
+"""
+
+import logging
+
+from kvoperator.base.kind import Tools
+from kvoperator.clients.kube import Manifest
+from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
+from kvoperator.cluster.lanes.issuer.plan import HAD_CONSENT, IssuerCondition
+from kvoperator.errors import KubeError
+from kvoperator.model import names
+from kvoperator.model.tls import IssuerRef
+
+__all__ = ["end_renewals"]
+
+logger = logging.getLogger(__name__)
+
+
+async def end_renewals(tools: Tools, cluster: Manifest) -> bool:
+    """Return whether the cluster's Certificates were checked. Their Secrets stay, so members still serve."""
+    conditions = (cluster.get("status") or {}).get("conditions") or ()
+    if not tools.consent.is_enforced or all(one.get("type") != IssuerCondition.READY for one in conditions):
+        return False
+    namespace = cluster["metadata"]["namespace"]
+    labels = names.common_labels(cluster["metadata"]["name"], "certificate")
+    try:
+        for one in await tools.kube.list(CERTIFICATES, namespace, labels=labels):
+            name, uid = one["metadata"]["name"], one["metadata"]["uid"]
+            had_consent = HAD_CONSENT in (one["metadata"].get("annotations") or ())
+            if had_consent and tools.consent.issuer_problem(namespace, IssuerRef(**one["spec"]["issuerRef"])):
+                await tools.guard.confirm()
+                logger.warning("deleting Certificate %s/%s: its issuer has lost its consent", namespace, name)
+                await tools.kube.delete(CERTIFICATES, namespace, name, uid=uid, keeps_dependents=True)
+    except KubeError as error:
+        if error.code != 404:  # without cert-manager, nothing is renewed
+            logger.warning("can't check the consent of the Certificates in %s: %s", namespace, error)
+            return False
+    return True
