@@ -209,8 +209,11 @@ def _options(config: NodeConfig) -> list[tuple[str, int]]:
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     ]
+    age_s = config.grpc_max_connection_age_s
     if config.client_tls is not None and config.client_tls.trusted_ca_file is not None:
-        options.append(("grpc.max_connection_age_ms", int(CONNECTION_AGE_S * 1000)))
+        age_s = min(age_s or CONNECTION_AGE_S, CONNECTION_AGE_S)
+    if age_s:
+        options.append(("grpc.max_connection_age_ms", min(int(age_s * 1000), 2**31 - 1)))
     if config.grpc_keepalive_interval_s > 0:
         options.append(("grpc.keepalive_time_ms", int(config.grpc_keepalive_interval_s * 1000)))
     if config.grpc_keepalive_timeout_s > 0:
