@@ -20,7 +20,7 @@ from nightly.parts import ROOT, Slice, read_parts, select
 
 PART_LIMIT_S = 20 * 60
 #: The most that the recorded runs of the slices in one CI run may add up to.
-DRAW_LIMIT_S = 6 * 60
+DRAW_LIMIT_S = 5 * 60
 #: How long an interrupted command may take to stop its members or its Kubernetes.
 STOP_S = 120
 #: With one of these variables, a part runs fewer tests, or tests something other than this commit.
