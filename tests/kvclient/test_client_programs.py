@@ -21,7 +21,7 @@ def run(*args: object) -> None:
 
 @pytest.mark.parametrize("name", ["first_release.py", "second_release.py"])
 def test_a_program_for_an_earlier_release_works(single: ClusterProcesses, space: str, name: str) -> None:
-    run("-Wignore:awaiting kvclient.Client", PROGRAMS / name, single.endpoints[0], space)
+    run(PROGRAMS / name, single.endpoints[0], space)
 
 
 def test_an_awaited_call_is_recognized_without_the_source(single: ClusterProcesses, space: str) -> None:
@@ -34,7 +34,7 @@ def test_an_awaited_call_is_recognized_without_the_source(single: ClusterProcess
         asyncio.run(main())
         print("done")
     """
-    run("-Wignore:awaiting kvclient.Client", "-c", program)
+    run("-c", program)
 
 
 def test_signal_handlers_and_finalizers_can_call_a_client(single: ClusterProcesses, space: str) -> None:

@@ -11,6 +11,7 @@ released programs may mix both kinds.  That changes nothing for its other calls.
 import sys
 import warnings
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial, wraps
 from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isfunction
 from types import FrameType, FunctionType
@@ -233,7 +234,8 @@ class Client(sync.Client):
     def _note_await(self, stacklevel: int) -> None:
         if not self._has_warned:
             text = "awaiting kvclient.Client is deprecated since 0.3.0; use kvclient.aio.Client"
-            warnings.warn(text, DeprecationWarning, stacklevel=stacklevel)
+            with suppress(DeprecationWarning):  # released programs must work under -Werror too
+                warnings.warn(text, DeprecationWarning, stacklevel=stacklevel)
             self._has_warned = True
         if self._mode() is None:
             self._is_async = True
