@@ -146,7 +146,8 @@ def check_all(folder: Path, operator_ports: list[int], pods: list[dict]) -> None
     of_operator, of_members = (each for each in objects if each["kind"] == "PodMonitor")
     pod = one(objects, "Deployment")["spec"]["template"]["metadata"] | {"namespace": "system"}
 
-    flags = {"quota-backend-bytes": "4000000", "feature-level-delay": "0s"}
+    # The refused value leaves a quarter of the quota free, so members would clear the alarm within a second.
+    flags = {"quota-backend-bytes": "4000000", "nospace-auto-disarm": "false", "feature-level-delay": "0s"}
     cluster = ClusterProcesses(folder, 3, flags=flags)
     cluster[0].flags["metrics"] = "extensive"
     (folder / "source").mkdir()
