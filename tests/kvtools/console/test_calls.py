@@ -240,7 +240,8 @@ async def test_locks_are_in_order_of_arrival_with_exact_ids(
 async def test_a_user_with_a_small_permission_sees_just_that(
     new_cluster: Callable[..., ClusterProcesses],
 ) -> None:
-    with new_cluster(flags={"bcrypt-cost": "4", "quota-backend-bytes": "1000000"}) as cluster:
+    flags = {"bcrypt-cost": "4", "quota-backend-bytes": "1000000", "nospace-auto-disarm": "false"}
+    with new_cluster(flags=flags) as cluster:
         async with Client(cluster.endpoints, **PATIENT) as admin:
             await put_all(
                 admin, dict.fromkeys([b"/pub/a", b"/pub/b", b"/private", b"one", b"only/written"], b"")
