@@ -240,8 +240,7 @@ async def test_locks_are_in_order_of_arrival_with_exact_ids(
 async def test_a_user_with_a_small_permission_sees_just_that(
     new_cluster: Callable[..., ClusterProcesses],
 ) -> None:
-    flags = {"bcrypt-cost": "4", "quota-backend-bytes": "1000000", "nospace-auto-disarm": "false"}
-    with new_cluster(flags=flags) as cluster:
+    with new_cluster(flags={"bcrypt-cost": "4", "quota-backend-bytes": "1000000"}) as cluster:
         async with Client(cluster.endpoints, **PATIENT) as admin:
             await put_all(
                 admin, dict.fromkeys([b"/pub/a", b"/pub/b", b"/private", b"one", b"only/written"], b"")
@@ -288,8 +287,8 @@ async def test_a_user_with_a_small_permission_sees_just_that(
             await until_health(Members(client), "Healthy")
 
             with suppress(NoSpaceError):
-                for _ in range(100):
-                    await root.put("large", random.randbytes(600_000))
+                for _ in range(1000):  # with a tenth of the quota left, kvnode would clear the alarm
+                    await root.put("large", random.randbytes(50_000))
             (row,) = await until_health(Members(root), "Alarm")
             assert (row["alarms"], row["quota"]) == (["NOSPACE"], 1_000_000)
 
