@@ -1,10 +1,10 @@
 """Finds revoked certificates, and ends the connections and calls that were opened with them."""
 
-import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from kvnode.net.poller import Poller
 from kvnode.net.tls_files import CertificateError, file_stamp, read_revoked
 from kvnode.net.tls_log import warn
 
@@ -24,7 +24,7 @@ class RevocationList:
         self._watched: dict[object, tuple[Mapping[str, Any], Callable[[str], None]]] = {}
         #: The keys in ``_watched`` that are older than the list, and haven't been compared with it yet.
         self._unchecked: set[object] = set()
-        self._timer: asyncio.TimerHandle | None = None
+        self._poller = Poller()
 
     def refresh(self) -> None:
         """Read the file if it has changed."""
@@ -48,21 +48,15 @@ class RevocationList:
     def watch(self, key: object, certificate: Mapping[str, Any], end: Callable[[str], None]) -> None:
         """Call ``end`` with the reason if a later list revokes the certificate before ``forget(key)``."""
         self._watched[key] = certificate, end
-        if self._timer is None:
-            self._poll_later()
+        self._poller.start(POLL_S, self._poll)
 
     def forget(self, key: object) -> None:
         self._watched.pop(key, None)
         self._unchecked.discard(key)
-        if not self._watched and self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _poll_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
+        if not self._watched:
+            self._poller.stop()
 
     def _poll(self) -> None:
-        self._poll_later()
         self.refresh()
         while self._unchecked:
             key = self._unchecked.pop()

@@ -1,6 +1,5 @@
 """Retires the connections whose CA was removed from the CA file."""
 
-import asyncio
 import re
 import time
 from itertools import islice
@@ -8,6 +7,7 @@ from pathlib import Path
 from typing import Protocol
 
 from kvnode import pem
+from kvnode.net.poller import Poller
 from kvnode.net.tls_log import warn
 
 __all__ = ["TrustedCas"]
@@ -41,26 +41,20 @@ class TrustedCas:
         self._watched: dict[Connection, float] = {}
         self._unchecked: dict[Connection, float] = {}
         self._deadlines_s: dict[Connection, float] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._poller = Poller()
 
     def watch(self, connection: Connection, *, is_peer: bool) -> None:
         """While the connection's CA is missing, retire it at each poll.  Cut it off when its grace ends."""
         self._watched[connection] = self._unchecked[connection] = PEER_GRACE_S if is_peer else CLIENT_GRACE_S
-        if self._timer is None:
-            self._poll_later()
+        self._poller.start(POLL_S, self._poll)
 
     def forget(self, connection: Connection) -> None:
         for known in self._watched, self._unchecked, self._deadlines_s:
             known.pop(connection, None)
-        if not self._watched and self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _poll_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
+        if not self._watched:
+            self._poller.stop()
 
     def _poll(self) -> None:
-        self._poll_later()
         if not self._read():
             return
         now_s = time.monotonic()
