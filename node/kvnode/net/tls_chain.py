@@ -68,7 +68,8 @@ def traced_issuers(certificate: bytes, sent: frozenset[bytes], trusted: frozense
     return tuple(map(_serial_and_issuer, chain[1:])) if chain else None
 
 
-def traced_chain(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> list[bytes]:
+@lru_cache(maxsize=256)
+def traced_chain(certificate: bytes, sent: frozenset[bytes], trusted: frozenset[bytes]) -> Sequence[bytes]:
     """Follow the signatures from a certificate up.  Return [] if they lead to no trusted one.  All are DER.
 
     The result has the CAs of every path, so that a client can't hide a revoked CA by sending another.
