@@ -1,4 +1,4 @@
-"""Records in a cluster's archive why it takes no writes of its own. Restored data always takes writes.
+"""Records in a cluster's archive that it is fenced or a standby. A restored cluster would accept writes.
 
 Each change adds an empty file, such as ``fences/1-up`` or ``fences/2-lifted``: a locked bucket deletes
 nothing.

@@ -1,4 +1,4 @@
-"""Runs a member under a real memory limit, in a control group of its own.
+"""Runs a member under a real memory limit, in a separate control group.
 
 ::
 

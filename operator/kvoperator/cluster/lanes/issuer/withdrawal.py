@@ -1,6 +1,6 @@
 """Ends the renewal of certificates whose issuer has lost its consent.
 
-This isn't part of the lane, or the cluster's author could keep them with a paused or invalid spec.
+This runs outside the lane, because a paused or invalid spec stops all lanes.
 """
 
 import logging
