@@ -45,7 +45,9 @@ RUN find / -xdev -type d \( -name pip -o -name 'pip-*' -o -name setuptools -o -n
 
 FROM scratch AS runtime
 COPY --from=trimmed / /
+# gRPC's own resolver asks the outside world for a pod's IPv6 address, and waits if no server there answers.
 ENV PATH=/opt/kvcluster/bin:/usr/local/bin:/usr/bin:/bin \
+    GRPC_DNS_RESOLVER=native \
     LANG=C.UTF-8 \
     PYTHONUNBUFFERED=1 \
     PYTHONDONTWRITEBYTECODE=1

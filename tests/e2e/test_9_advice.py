@@ -1,4 +1,4 @@
-"""Three clusters that are stuck: what `kubectl get` says, and that its advice helps."""
+"""First installs and stuck clusters: what `kubectl get` says, and that its advice helps."""
 
 import shlex
 from collections.abc import Iterator
@@ -84,6 +84,15 @@ def test_a_standby_follows_again_after_its_source_was_restored(kubernetes: Kuber
     standby.create(**spec)
     standby.wait_settled(1, 240)
     assert value_in(standby) == "first"
+
+
+def test_members_join_although_unknown_names_get_no_answer(kubernetes: Kubernetes, faults):
+    cluster = Cluster(kubernetes=kubernetes, name="offline")
+    with faults.silent_name_server():
+        cluster.create(replicas=3, storage={"size": "1Gi"}, tls={"managed": True})
+        cluster.wait_settled(3, 300)
+        kubernetes.patch("kvcluster", "offline", {"spec": {"replicas": 5}})
+        cluster.wait_settled(5, 300)
 
 
 def test_a_healthy_creation_is_quiet(kubernetes: Kubernetes):

@@ -317,10 +317,10 @@ async def test_a_wildcard_matches_any_name_of_the_address(
 
 
 async def test_a_wildcard_matches_a_url_that_leads_to_the_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def look_up(name: str, *_: object, **__: object) -> list[tuple[Any, ...]]:
+    def look_up(name: str, *_: object, **__: object) -> list[tuple[Any, ...]]:
         return [(0, 0, 0, "", ("127.0.0.2" if name == "far.kv.test" else "127.0.0.1", 0))]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
     for host, expected in ("a.kv.test", True), ("far.kv.test", False), ("a.other.test", False), ("[", False):
         urls = [f"https://{host}:2380"]
         assert await certificate_names_address(certificate("*.kv.test"), "127.0.0.1", urls) is expected

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+import threading
 from collections.abc import AsyncIterator, Callable
 
 import pytest
@@ -14,6 +15,7 @@ from kvnode.status import KvError, StatusCode
 from kvnode.transport import link, listener, peers
 from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.codec import encode_message
+from kvnode.transport.connection import PeerConnection, dial
 from kvnode.transport.frames import (
     FRAME_HEAD_BYTES,
     HELLO_LIMIT_BYTES,
@@ -337,6 +339,32 @@ async def test_invalid_data_closes_only_its_own_connection(pair: Pair) -> None:
     writer.close()
     peers_one.send([heartbeat(1, 2)])
     await until(lambda: two.messages == [heartbeat(1, 2)])
+
+
+async def test_names_without_an_answer_delay_no_other_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, may_end = [], threading.Event()
+
+    def look_up(name: str, *_: object, **__: object) -> list[tuple]:
+        asked.append(name)
+        if name != "present.test":
+            may_end.wait()
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0)) for host in ("127.0.0.2", "127.0.0.1")]
+
+    def connect(name: str, timeout_s: float):
+        url = f"http://{name}.test:{server.getsockname()[1]}"
+        return dial(url, lambda: PeerConnection(print, lambda _: None), None, timeout_s)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        try:
+            attempts = [connect(f"absent-{number % 40}", 0.01) for number in range(120)]
+            errors = await asyncio.gather(*attempts, return_exceptions=True)
+            assert {type(error) for error in errors} == {TimeoutError}
+            (await connect("present", 30)).abort()
+            await until(lambda: len(asked) == 41)
+        finally:
+            may_end.set()
 
 
 def test_a_name_is_bound_to_all_of_its_addresses_that_this_machine_has(

@@ -6,9 +6,11 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
+from kvnode.net.lookup import addresses_of
 from kvnode.net.tls_stream import TlsStream
 from kvnode.transport.frames import (
     FRAME_LIMIT_BYTES,
@@ -191,12 +193,7 @@ async def dial(
             if is_unix:
                 transport, _ = await loop.create_unix_connection(lambda: protocol, parts.netloc + parts.path)
             else:
-                transport, _ = await loop.create_connection(
-                    lambda: protocol,
-                    parts.hostname or "localhost",
-                    parts.port or 0,
-                    local_addr=(local_host, 0) if local_host else None,
-                )
+                transport = await _connect(protocol, parts.hostname or "localhost", parts.port, local_host)
             if established is not None:
                 try:
                     await established
@@ -208,3 +205,14 @@ async def dial(
             # Read the error, because asyncio would report it if nobody had.
             established.exception()
     return connection
+
+
+async def _connect(protocol: Any, host: str, port: int | None, local_host: str) -> Any:
+    """Return the transport to the first of a host's addresses that accepts."""
+    connect: Any = partial(asyncio.get_running_loop().create_connection, lambda: protocol)
+    local = (local_host, 0) if local_host else None
+    addresses = await addresses_of(host)
+    for address in addresses[:-1]:
+        with contextlib.suppress(OSError):
+            return (await connect(address, port or 0, local_addr=local))[0]
+    return (await connect(addresses[-1], port or 0, local_addr=local))[0]

@@ -1,6 +1,5 @@
 """Checks, by etcd's rule, whether a certificate names the address that its owner connects from."""
 
-import asyncio
 import contextlib
 import socket
 from collections.abc import Iterable, Mapping
@@ -8,6 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from kvnode.net.lookup import addresses_of, ask
 from kvnode.net.tls_names import address_of, addresses, dns_names, is_for
 
 __all__ = ["certificate_names_address"]
@@ -34,7 +34,7 @@ async def certificate_names_address(
         return True
     if not names:
         return False
-    for found in await asyncio.to_thread(_reverse_lookup, str(caller)):
+    for found in await ask(_reverse_lookup, str(caller)):
         for pattern in (name.rstrip(".") for name in names):
             if pattern == found or (pattern.startswith("*.") and found.endswith(pattern[1:])):
                 return True
@@ -43,8 +43,7 @@ async def certificate_names_address(
         if name.startswith("*."):
             continue
         with contextlib.suppress(OSError, ValueError):
-            answers = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-            if any(address_of(str(answer[4][0])) == caller for answer in answers):
+            if caller in map(address_of, await addresses_of(name)):
                 return True
     return False
 

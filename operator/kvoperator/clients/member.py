@@ -28,6 +28,7 @@ from kvclient.errors import (
     PermissionDeniedError,
 )
 from kvclient.tokens import Credentials
+from kvnode.net.lookup import addresses_of
 from kvnode.pb import rpc_pb2
 from kvnode.status import ReasonCode, StatusCode
 
@@ -120,7 +121,7 @@ def _membership(answer: rpc_pb2.MemberListResponse) -> Membership:
 async def _resolves(endpoint: str) -> bool:
     try:
         async with asyncio.timeout(_DIAL_TIMEOUT_S):
-            await asyncio.get_running_loop().getaddrinfo(urlsplit(endpoint).hostname, None)
+            await addresses_of(urlsplit(endpoint).hostname or "")
     except OSError:
         return False
     return True

@@ -3,10 +3,12 @@
 import json
 import os
 import signal
+import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,13 +35,35 @@ class Faults:
     @contextmanager
     def frozen_api_server(self) -> Iterator[None]:
         """Freeze the API server for the time of the block: connections stay open, but get no answers."""
-        processes = json.loads(subprocess.check_output([self.lab, "processes"], timeout=60))
-        (pid,) = (one["pid"] for one in processes if one["name"] == "kube-apiserver" and one["runs"])
+        pid = self._pid_of("kube-apiserver")
         os.kill(pid, signal.SIGSTOP)
         try:
             yield
         finally:
             os.kill(pid, signal.SIGCONT)
+
+    @contextmanager
+    def silent_name_server(self) -> Iterator[None]:
+        """Let CoreDNS forward unknown names to a server that never answers, as without the internet."""
+        pid = self._pid_of("coredns")
+        corefile = Path(Path(f"/proc/{pid}/cmdline").read_text().split("\0")[-2])
+        settings = corefile.read_text()
+        with socket.socket(type=socket.SOCK_DGRAM) as silent:
+            silent.bind(("127.0.0.1", 0))
+            corefile.write_text(settings.replace("errors", f"forward . 127.0.0.1:{silent.getsockname()[1]}"))
+            os.kill(pid, signal.SIGUSR1)
+            try:
+                silent.settimeout(60)
+                yield
+                silent.recv(512)  # the fault has had an effect
+            finally:
+                corefile.write_text(settings)
+                os.kill(pid, signal.SIGUSR1)
+
+    def _pid_of(self, name: str) -> int:
+        processes = json.loads(subprocess.check_output([self.lab, "processes"], timeout=60))
+        (pid,) = (one["pid"] for one in processes if one["name"] == name and one["runs"])
+        return pid
 
     def _run(self, *arguments: str) -> None:
         subprocess.run([self.lab, *arguments], check=True, timeout=120)

@@ -1,0 +1,48 @@
+"""Look-ups in DNS that don't delay each other.
+
+If a name server never answers, a look-up takes many seconds, and can't be cancelled.  In an event loop's few
+threads, those of absent members would hold up all others.  So each question has a thread, which all callers
+share until it is answered.
+"""
+
+import asyncio
+import socket
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+
+from kvnode.net.tls_names import address_of
+
+__all__ = ["addresses_of", "ask"]
+
+_asked: dict[tuple[object, str], Future[list[str]]] = {}
+
+
+async def addresses_of(host: str) -> list[str]:
+    """Return a host's IP addresses.  Raises ``OSError``."""
+    return [host] if address_of(host) else await ask(_addresses, host)
+
+
+async def ask(look_up: Callable[[str], list[str]], name: str) -> list[str]:
+    answer = _asked.get((look_up, name))
+    if answer is None:
+        answer = _asked[look_up, name] = Future()
+        answer.set_running_or_notify_cancel()  # so that no caller can cancel it
+        threading.Thread(target=_answer, args=(look_up, name, answer), name="look-up", daemon=True).start()
+    return await asyncio.wrap_future(answer)
+
+
+def _answer(look_up: Callable[[str], list[str]], name: str, answer: Future[list[str]]) -> None:
+    try:
+        try:
+            found = look_up(name)
+        finally:
+            _asked.pop((look_up, name), None)
+    except Exception as error:
+        answer.set_exception(error)
+    else:
+        answer.set_result(found)
+
+
+def _addresses(host: str) -> list[str]:
+    return [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
