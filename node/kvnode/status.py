@@ -81,6 +81,16 @@ class KvError(Exception):
         """The complete wire message."""
         return f"{self.prefix}{self.args[0]}"
 
+    def without_frames(self) -> "KvError":
+        """Return this error without its traceback.  Call this where it is caught for the last time.
+
+        Its frames hold the request, and often the error.  Only a rare collection would free that cycle.
+        """
+        error: BaseException | None = self
+        while error is not None:
+            error.__traceback__, error = None, error.__context__
+        return self
+
 
 class InternalError(KvError):
     """A request failed unexpectedly; this member's log has the details."""

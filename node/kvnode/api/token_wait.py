@@ -66,7 +66,7 @@ async def refusal_of(gate: Gate, call: Call) -> KvError | None:
             await gate.member.consensus.confirm_linearizable()
         gate.caller(call)
     except KvError as error:
-        return error
+        return error.without_frames()
     return None
 
 
@@ -101,7 +101,7 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
             # grpc-go's text
             call.fail(StatusCode.INTERNAL, f"grpc: error unmarshalling request: {error}")
         except KvError as error:
-            gate.turn_away(call, len(payload), error)
+            gate.turn_away(call, len(payload), error.without_frames())
 
     return serve
 

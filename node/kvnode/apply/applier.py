@@ -391,7 +391,7 @@ class Applier:
             except KvError as error:
                 if self.store.has_changes:  # too late to refuse the command
                     raise self._broken(start - header_size, position, error) from error
-                result = error
+                result = error.without_frames()
             except _FATAL:
                 raise
             except Exception as error:

@@ -159,7 +159,7 @@ class Following:
         try:
             yield from self._step(parse(FollowRequest, payload), batch)
         except ApplyError as refusal:
-            result = refusal
+            result = refusal.without_frames()
         else:
             result = FollowResponse(state=self._state)
             result.header.revision = self._store.writer_revision

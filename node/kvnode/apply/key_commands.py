@@ -218,7 +218,7 @@ class KeyCommands:
         try:
             check_branch(store, branch, self._writer.refusal_in_txn)
         except KvError as refusal:
-            return refusal
+            return refusal.without_frames()
         if self._quotas.is_on and (exceeded := (yield from self._limits.refusal(branch.ops))):
             return exceeded
         operations = store.operations

@@ -24,7 +24,7 @@ class View(Hold):
         self.revision = store.read_revision if is_writer else store.current_revision
         self.compact_revision = store.writer_compact_revision if is_writer else store.compact_revision
         self.oldest_revision = self.revision
-        #: If this is not 0, ``RangeRead`` sees only so many changes of ``revision``.
+        #: If this is not 0, ``RangeRead`` sees only that number of changes in ``revision``.
         self.changes = 0
 
     def __enter__(self) -> "View":

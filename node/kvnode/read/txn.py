@@ -137,10 +137,7 @@ def check_branch(store: Store, branch: Branch, put_refusal: Callable[[PutRequest
         if type(op) is PutRequest:
             refusal = put_refusal(op)
             if refusal is not None:
-                try:
-                    raise refusal
-                finally:
-                    del refusal  # or a cycle with this frame would keep the request until a collection
+                raise refusal
         elif type(op) is RangeRequest:
             if op.revision:
                 _check_revision(View(store, is_writer=True), op.revision)

@@ -107,7 +107,7 @@ class GrpcServer:
                     stats, self._while_trusted(context, call.made(method.handler, request))
                 )
             except KvError as error:
-                return await context.abort(_GRPC_CODES[error.code], error.message)
+                return await context.abort(_GRPC_CODES[error.code], error.without_frames().message)
             finally:
                 took_s = now_s() - begun_s
                 if took_s > self.stats.slow_s > 0:
@@ -133,7 +133,7 @@ class GrpcServer:
             except KvError as error:
                 if call.headers is not None:
                     await asyncio.wait([call.headers])
-                await context.abort(_GRPC_CODES[error.code], error.message)
+                await context.abort(_GRPC_CODES[error.code], error.without_frames().message)
 
         return serve
 

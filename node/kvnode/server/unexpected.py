@@ -37,7 +37,7 @@ def unexpected(error: Exception, request: str) -> KvError:
 
 def refusal_for(error: Exception, request: str) -> KvError:
     """Return the error that a client gets for what its request has raised; see ``unexpected``."""
-    return error if isinstance(error, KvError) else unexpected(error, request)
+    return error.without_frames() if isinstance(error, KvError) else unexpected(error, request)
 
 
 def handle_loop_errors(

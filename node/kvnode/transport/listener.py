@@ -387,7 +387,7 @@ class PeerListener:
                 result = await self._handler.handle_call(name, payload)
             code = StatusCode.OK
         except KvError as error:
-            code, result = error.code, str(error).encode()
+            code, result = error.code, str(error.without_frames()).encode()
         except Exception:
             log.exception("call %s from peer %x failed", name, inbound.hello.from_id)
             code, result = StatusCode.INTERNAL, b"internal error"

@@ -119,7 +119,6 @@ class QuotaGuard:
             if puts and not history.allows(prefix, is_update, size_bytes, quota_bytes - used_bytes):
                 self.count("reported" if rule.message.report_only else "refused")
                 if not rule.message.report_only:
-                    # In a variable, the error would form a cycle with this frame, which holds the request.
                     raise history.refusal(prefix, room_bytes)
 
     def count(self, outcome: str) -> None:

@@ -225,7 +225,8 @@ class Queueing:
     async def _leave_when_taken(self, prefix: bytes, key: bytes, taking: asyncio.Task[TxnResponse]) -> None:
         try:
             place = Place(prefix, key, await taking)
-        except RpcError:
+        except RpcError as error:
+            error.without_frames()
             return  # if the key was written after all, it ends with its lease
         # If the place is older than this call, keep it: its caller may own the lock.
         if place.is_new:

@@ -100,7 +100,7 @@ class Read(Ticket):
             else:
                 self._end(response)
         except KvError as refused:
-            self._end(refused)
+            self._end(refused.without_frames())
 
     def _answer_large(self) -> None:
         """Read again, now that there is room for a large answer."""

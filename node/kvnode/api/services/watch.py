@@ -36,7 +36,7 @@ from kvnode.mvcc.held import HeldEvents
 from kvnode.mvcc.revision import versions_bytes
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from kvnode.server.unexpected import unexpected
+from kvnode.server.unexpected import refusal_for, unexpected
 from kvnode.status import KvError, StatusCode
 
 if TYPE_CHECKING:
@@ -285,10 +285,8 @@ class _WatchStream:
         """Send what is queued, until the stream ends."""
         try:
             await self._gate.charged(self._write_queued(), self.flow.client)
-        except KvError as refusal:
-            self._end(refusal)
         except Exception as error:
-            self._end(unexpected(error, _METHOD))
+            self._end(refusal_for(error, _METHOD))
 
     async def _write_queued(self) -> None:
         while self._queue or not self._is_closed:

@@ -82,7 +82,7 @@ class Write(Ticket):
         try:
             self._passage.begin(self._passed)
         except KvError as error:
-            self.refuse(error)
+            self.refuse(error.without_frames())
 
     def _passed(self, error: KvError | None) -> None:
         if error is None and not self.is_abandoned():

@@ -126,7 +126,7 @@ class Gateway:
         try:
             caller = await self._caller(exchange, is_socket=is_socket)
         except KvError as error:
-            _fail(exchange, error.code, error.message)
+            _fail(exchange, error.code, error.without_frames().message)
             return
         method = self._methods.get(method_path)
         if method is None:
@@ -144,7 +144,7 @@ class Gateway:
         try:
             answer = await self._unary(method, types, await self._body(exchange, caller), caller)
         except KvError as error:
-            _fail(exchange, error.code, error.message)
+            _fail(exchange, error.code, error.without_frames().message)
             return
         size_bytes = answer.held_bytes
         if size_bytes <= LARGE_BYTES:
@@ -170,13 +170,15 @@ class Gateway:
             try:
                 requests = _once(await self._payload(types, await self._body(exchange, caller), caller))
             except KvError as error:
-                _fail(exchange, error.code, error.message)
+                _fail(exchange, error.code, error.without_frames().message)
                 return
         try:
             await self._stream(method, types, requests, wire, caller)
         except KvError as error:
             wire.begin(_STATUS_OF_CODE[error.code])
-            await exchange.write(stream_line("error", write_status(error.code, error.message)))
+            await exchange.write(
+                stream_line("error", write_status(error.code, error.without_frames().message))
+            )
         else:
             wire.begin(200, content_type="")
 
@@ -195,7 +197,7 @@ class Gateway:
                     requests = _once(await self._payload(types, await socket.read(), caller))
                 await self._stream(method, types, requests, socket, caller)
         except KvError as error:
-            status = write_status(error.code, error.message)
+            status = write_status(error.code, error.without_frames().message)
             is_unary = isinstance(method, UnaryMethod)
             await socket.write(status.encode() if is_unary else stream_line("error", status))
         socket.close()

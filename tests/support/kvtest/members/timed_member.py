@@ -1,8 +1,10 @@
 """``python -m kvtest.members.timed_member`` runs a member that reports slow turns of its event loop.
 
-It measures CPU time, so a busy machine makes no difference.
+It measures CPU time, so a busy machine makes no difference. It also reports refusals that only the cycle
+collector frees: their frames hold requests, which may be large.
 """
 
+import gc
 import sys
 import threading
 import time
@@ -10,6 +12,7 @@ import traceback
 from typing import Final
 
 import uvloop
+from kvnode.status import KvError
 
 __all__ = ["LIMIT_S", "SLOW_TURN"]
 
@@ -46,6 +49,18 @@ def _watch(loop: uvloop.Loop, thread_id: int) -> None:
         time.sleep(_PAUSE_S)
 
 
+def _report_cycles() -> None:
+    phases = ["stop"]
+
+    def report(error: KvError) -> None:
+        if phases[0] == "start" and error.__traceback__:
+            place = traceback.extract_tb(error.__traceback__)[0]
+            print(f"Traceback in a cycle: {type(error).__name__}, caught in {place.name}", file=sys.stderr)
+
+    gc.callbacks.append(lambda phase, _: phases.__setitem__(0, phase))
+    KvError.__del__ = report
+
+
 if __name__ == "__main__":
     # A member imports these with the first request over HTTP/1.1. In a new environment, Python compiles them
     # then. An installed member finds them compiled.
@@ -54,4 +69,5 @@ if __name__ == "__main__":
     from kvnode.cli import main
 
     uvloop.new_event_loop = _new_timed_loop
+    _report_cycles()
     sys.exit(main())
