@@ -1,6 +1,6 @@
 """Runs the code of `kubectl kv status` on a simulated world, at that world's time."""
 
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -11,10 +11,11 @@ from kvclient.errors import ConnectionFailedError
 from kvnode.pb.rpc_pb2 import StatusResponse
 from kvoperator.clients.kube import CLUSTERS, PODS, SERVICES
 from kvoperator.model.status import to_timestamp
+from kvoperator.plugin import facts, freshness
 from kvoperator.plugin.cluster import Cluster
-from kvoperator.plugin.facts import collect
 from kvoperator.plugin.kubectl import Json, Kubectl, KubectlError
 from kvtest.operator.world import NAME, NAMESPACE
+from kvtools.ctl import endpoint as ctl_endpoint
 
 if TYPE_CHECKING:
     from kvtest.operator.site import Site
@@ -46,9 +47,25 @@ def plugin_facts(world: "Site", *, forbidden: tuple[str, ...] = (), skew_s: floa
         pods=pods,
         client=lambda: authorize("portforward") or _Client(world, pods),
     )
-    # The command starts an event loop of its own.
-    with patch("kvoperator.plugin.freshness.time", clock), ThreadPoolExecutor(1) as thread:
-        return thread.submit(collect, session).result()
+    with (
+        patch.object(freshness, "time", clock),
+        patch.object(facts, "asyncio", SimpleNamespace(run=_run)),
+        patch.object(ctl_endpoint, "asyncio", SimpleNamespace(gather=_gather)),
+    ):
+        return facts.collect(session)
+
+
+def _run(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Simulated members answer at once. A thread with an event loop would take a fifth of a hunt's time."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("the command waits for something that is not simulated")
+
+
+async def _gather(*coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+    return [await one for one in coroutines]
 
 
 @dataclass
