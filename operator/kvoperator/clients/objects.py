@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from kvoperator.clients.pod_state import PodState
+from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names, restore
 from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED, LABEL_SERVING
@@ -21,7 +22,7 @@ from kvoperator.model.readers import everyone_labels
 from kvoperator.model.status import from_timestamp, parse_id
 from kvoperator.model.users import AWAITED_ROLE_VARIABLE
 
-__all__ = ["claim_from", "is_controlled_by", "mounts_claim", "pod_from", "workload_from"]
+__all__ = ["claim_from", "mounts_claim", "pod_from", "workload_from"]
 
 # If a pod still exists this long after its grace period, its kubelet is gone.
 _OVERDUE_S: Final = 30.0
@@ -33,11 +34,6 @@ _OWN_INIT_CONTAINERS: Final = (
     "restore-discard",
     names.DETACH_CONTAINER,
 )
-
-
-def is_controlled_by(obj: Mapping[str, Any], uid: str) -> bool:
-    references = obj.get("metadata", {}).get("ownerReferences") or ()
-    return any(reference.get("uid") == uid for reference in references)
 
 
 def mounts_claim(pod: Mapping[str, Any], name: str) -> bool:
@@ -197,7 +193,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         transport=transport_in(spec.get("template", {})),
         restarted_at=template.get(names.ANNOTATION_KUBECTL_RESTART),
         is_terminating="deletionTimestamp" in metadata,
-        is_owned=is_controlled_by(stateful_set, owner_uid),
+        is_owned=is_owned_by(stateful_set, owner_uid),
     )
 
 

@@ -1,7 +1,6 @@
 """Gathers what a pass needs to know from the API server and from the members."""
 
 import asyncio
-import base64
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final
@@ -30,6 +29,7 @@ from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.facts.transport import next_transport
 from kvoperator.cluster.surroundings import limited_resources, own_account_name
 from kvoperator.errors import KubeRefusedError, OperatorError, SecretMissingError
+from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.age import has_new_defaults
 from kvoperator.model.network import member_labels, policies_for
@@ -189,12 +189,8 @@ async def _shares_authority(kube: KubeReader, namespace: str, tls: TlsSpec) -> b
     except KubeRefusedError:
         # The operator needs only its own Secret. It may lack the right to read the members' Secrets.
         return None
-    clients, peers = (_authorities(secret or {}) for secret in secrets)
+    clients, peers = (content_of(secret).get("ca.crt", b"") for secret in secrets)
     return trusts_any(peers, clients)
-
-
-def _authorities(secret: Manifest) -> bytes:
-    return base64.b64decode((secret.get("data") or {}).get("ca.crt") or "")
 
 
 async def _snapshot_source(kube: KubeReader, spec: ClusterSpec, observed: Observed) -> SnapshotSource | None:

@@ -10,7 +10,6 @@ from typing import Any, Final, NamedTuple
 
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
-from kvoperator.model.conditions import ConditionType
 
 __all__ = ["Answer", "Proposals"]
 
@@ -55,13 +54,7 @@ class Proposals:
 
     def may_have_work(self, lane: str, context: Context) -> bool:
         """Whether the cluster must not become Ready before this lane has answered."""
-        observed = context.observed
-        is_ready = any(
-            (one.type, one.status, one.observed_generation)
-            == (ConditionType.READY, "True", observed.generation)
-            for one in observed.status.conditions
-        )
-        return not is_ready and self._idle.get(lane) != _basis(context)
+        return not context.observed.was_ready and self._idle.get(lane) != _basis(context)
 
     def cancel(self) -> None:
         for task, _ in self._running.values():

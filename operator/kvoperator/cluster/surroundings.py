@@ -3,7 +3,7 @@
 from typing import Any
 
 from kvoperator.clients.kube import LIMIT_RANGES, KubeReader, Manifest
-from kvoperator.clients.objects import is_controlled_by
+from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 
 __all__ = ["limited_resources", "own_account_name"]
@@ -31,7 +31,7 @@ def own_account_name(cluster: Manifest, account: Manifest | None, stateful_set: 
     other = f"{name}-kvnode"
     is_taken = (
         account is not None
-        and not is_controlled_by(account, cluster["metadata"]["uid"])
+        and not is_owned_by(account, cluster["metadata"]["uid"])
         and not names.common_labels(name, "member").items() <= _at(account, "metadata", "labels").items()
     )
     is_given = _at(cluster, "spec", "podTemplate", "spec").get("serviceAccountName") == name

@@ -1,7 +1,6 @@
 """The member pods' service account, which has no rights and no token."""
 
-from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
-from kvoperator.model import names
+from kvoperator.manifests.metadata import Manifest, owned, stamped
 
 __all__ = ["service_account"]
 
@@ -11,12 +10,7 @@ def service_account(cluster: str, namespace: str, uid: str, name: str = "") -> M
         {
             "apiVersion": "v1",
             "kind": "ServiceAccount",
-            "metadata": {
-                "name": name or cluster,
-                "namespace": namespace,
-                "labels": names.common_labels(cluster, "member"),
-                "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
-            },
+            "metadata": owned(cluster, namespace, uid, name=name or cluster),
             "automountServiceAccountToken": False,
         }
     )

@@ -19,15 +19,8 @@ from kvoperator.manifests.agent import (
     single_pod_spec,
     storage_of,
 )
-from kvoperator.manifests.metadata import (
-    Manifest,
-    annotation_ref,
-    field_env,
-    owner_reference,
-    short_hash,
-    stamped,
-)
-from kvoperator.manifests.network import mesh_rules
+from kvoperator.manifests.metadata import Manifest, annotation_ref, field_env, owned, short_hash, stamped
+from kvoperator.manifests.network import mesh_rules, operator_pods
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.backup import (
@@ -97,10 +90,7 @@ class Archiver:
 
     def network_policy(self, operator_namespace: str) -> Manifest:
         """Lets the operator read the archiver's report, even where other policies deny everything."""
-        operator = {
-            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": operator_namespace}},
-            "podSelector": {"matchLabels": {"app.kubernetes.io/name": "kvoperator"}},
-        }
+        operator = operator_pods(operator_namespace)
         spec = {
             "podSelector": {"matchLabels": selector_labels(self.cluster)},
             "policyTypes": ["Ingress"],
@@ -126,12 +116,10 @@ class Archiver:
         return agent_labels("backup") | selector_labels(self.cluster)
 
     def _object(self, api_version: str, kind: str, spec: Manifest) -> Manifest:
-        metadata = {
-            "name": archiver_name(self.cluster),
-            "namespace": self.namespace,
-            "labels": {**self._labels(), names.LABEL_CLUSTER: self.cluster},
-            "ownerReferences": [owner_reference("KVCluster", self.cluster, self.uid)],
-        }
+        labels = {**self._labels(), names.LABEL_CLUSTER: self.cluster}
+        metadata = owned(
+            self.cluster, self.namespace, self.uid, name=archiver_name(self.cluster), labels=labels
+        )
         return stamped({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
 
     def _pod(self) -> Manifest:

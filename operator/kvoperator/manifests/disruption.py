@@ -1,6 +1,6 @@
 """The PodDisruptionBudget: how many members a node drain may stop at once."""
 
-from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
+from kvoperator.manifests.metadata import Manifest, owned, stamped
 from kvoperator.model import names
 from kvoperator.model.observed import Role
 
@@ -16,12 +16,7 @@ def disruption_budget(cluster: str, namespace: str, uid: str, *, voters: int) ->
         {
             "apiVersion": "policy/v1",
             "kind": "PodDisruptionBudget",
-            "metadata": {
-                "name": cluster,
-                "namespace": namespace,
-                "labels": names.common_labels(cluster, "member"),
-                "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
-            },
+            "metadata": owned(cluster, namespace, uid),
             "spec": {
                 "minAvailable": voters // 2 + 1 if voters > 1 else 0,
                 "selector": {

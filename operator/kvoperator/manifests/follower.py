@@ -15,14 +15,7 @@ from kvoperator.manifests.agent import (
     secret_env,
     single_pod_spec,
 )
-from kvoperator.manifests.metadata import (
-    Manifest,
-    annotation_ref,
-    field_env,
-    owner_reference,
-    short_hash,
-    stamped,
-)
+from kvoperator.manifests.metadata import Manifest, annotation_ref, field_env, owned, short_hash, stamped
 from kvoperator.manifests.security import container_security
 from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
@@ -69,12 +62,8 @@ class Follower:
             # Not in the hash: only a new password at the source needs it, and that replaces the pod anyway.
             old_password = secret_env(login, {"KVCTL_OLD_PASSWORD": "password"}, is_optional=True)
             pod["containers"][0]["env"] += old_password
-        metadata = {
-            "name": name,
-            "namespace": self.namespace,
-            "labels": {**own, names.LABEL_CLUSTER: self.cluster},
-            "ownerReferences": [owner_reference("KVCluster", self.cluster, self.uid)],
-        }
+        own |= {names.LABEL_CLUSTER: self.cluster}
+        metadata = owned(self.cluster, self.namespace, self.uid, name=name, labels=own)
         template = {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
         spec = single_pod_spec(name, replicas, selector_labels(self.cluster), template)
         return stamped({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec})

@@ -7,7 +7,7 @@ from typing import Final
 from kvnode.net.tls_names import address_of
 
 from kvoperator.manifests.certificates import peer_names, server_names
-from kvoperator.manifests.metadata import Manifest, owner_reference
+from kvoperator.manifests.metadata import Manifest, owned
 from kvoperator.model import names
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import ClusterSpec
@@ -35,12 +35,7 @@ def certificates(spec: ClusterSpec, observed: Observed) -> list[Manifest]:
         return {
             "apiVersion": API_VERSION,
             "kind": "Certificate",
-            "metadata": {
-                "name": secret,
-                "namespace": observed.namespace,
-                "labels": labels,
-                "ownerReferences": [owner_reference("KVCluster", observed.name, observed.uid)],
-            },
+            "metadata": owned(observed.name, observed.namespace, observed.uid, name=secret, labels=labels),
             "spec": {
                 "secretName": secret,
                 "secretTemplate": {"labels": labels},

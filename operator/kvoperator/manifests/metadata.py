@@ -6,10 +6,20 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kvoperator.model.names import ANNOTATION_APPLIED_HASH, API_VERSION
+from kvoperator.model.names import ANNOTATION_APPLIED_HASH, API_VERSION, common_labels
 from kvoperator.model.quantity import same_quantity
 
-__all__ = ["Manifest", "annotation_ref", "drift", "field_env", "owner_reference", "short_hash", "stamped"]
+__all__ = [
+    "Manifest",
+    "annotation_ref",
+    "drift",
+    "field_env",
+    "is_owned_by",
+    "owned",
+    "owner_reference",
+    "short_hash",
+    "stamped",
+]
 
 Manifest = dict[str, Any]
 
@@ -43,6 +53,21 @@ def owner_reference(kind: str, name: str, uid: str) -> Manifest:
         "controller": True,
         "blockOwnerDeletion": True,
     }
+
+
+def owned(cluster: str, namespace: str, uid: str, **given: object) -> Manifest:
+    """The metadata of a KVCluster's object. Its name and labels are the members', unless they are given."""
+    return {
+        "name": cluster,
+        "namespace": namespace,
+        "labels": common_labels(cluster, "member"),
+        "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
+        **given,
+    }
+
+
+def is_owned_by(obj: Mapping[str, Any], uid: str) -> bool:
+    return any(one.get("uid") == uid for one in obj["metadata"].get("ownerReferences") or ())
 
 
 def short_hash(value: object) -> str:

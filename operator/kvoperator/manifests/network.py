@@ -6,13 +6,13 @@ A peer can write anything to the log. Without TLS, only the network keeps others
 from collections.abc import Sequence
 from typing import Final
 
-from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
+from kvoperator.manifests.metadata import Manifest, owned, stamped
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import AllowList
 from kvoperator.model.readers import everyone_labels
 
-__all__ = ["allow_list_policy", "marked", "mesh_rules", "network_policy"]
+__all__ = ["allow_list_policy", "marked", "mesh_rules", "network_policy", "operator_pods"]
 
 _TUNNEL_PORT: Final = 15008
 _PROBE_SOURCE: Final = "169.254.7.127/32"
@@ -53,10 +53,7 @@ def allow_list_policy(
     has_readers: bool = False,
 ) -> Manifest:
     """Let in only those on the list, and those that the cluster needs."""
-    operator = {
-        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": operator_namespace}},
-        **_pods({"app.kubernetes.io/name": "kvoperator"}),
-    }
+    operator = operator_pods(operator_namespace)
     jobs = _pods({"app.kubernetes.io/name": names.SNAPSHOT_APP})
     members = _members(cluster, has_readers)
     rules = [_rule([members, operator, jobs, *allowed.clients], names.CLIENT_PORT)]
@@ -70,6 +67,11 @@ def marked(policy: Manifest) -> Manifest:
     """The policy with the annotation that tells it from a policy of version 0.1.0."""
     metadata = {**policy["metadata"], "annotations": {ANNOTATION_RESPECT_POLICIES: "true"}}
     return stamped({**policy, "metadata": metadata})
+
+
+def operator_pods(namespace: str) -> Manifest:
+    where = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}}
+    return where | _pods({"app.kubernetes.io/name": "kvoperator"})
 
 
 def _pods(labels: dict[str, str]) -> Manifest:
@@ -89,12 +91,7 @@ def _policy(cluster: str, namespace: str, uid: str, has_readers: bool, rules: li
         {
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",
-            "metadata": {
-                "name": names.headless_name(cluster),
-                "namespace": namespace,
-                "labels": names.common_labels(cluster, "member"),
-                "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
-            },
+            "metadata": owned(cluster, namespace, uid, name=names.headless_name(cluster)),
             "spec": {
                 **_members(cluster, has_readers),
                 "policyTypes": ["Ingress"],

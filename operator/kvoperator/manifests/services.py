@@ -1,6 +1,6 @@
 """The two Services: one lets members find each other, the other one is for clients."""
 
-from kvoperator.manifests.metadata import Manifest, owner_reference, stamped
+from kvoperator.manifests.metadata import Manifest, owned, stamped
 from kvoperator.model import names
 from kvoperator.model.names import LABEL_SERVING
 from kvoperator.model.observed import Role
@@ -14,11 +14,8 @@ __all__ = ["client_service", "headless_service"]
 def headless_service(cluster: str, namespace: str, uid: str, *, has_readers: bool = False) -> Manifest:
     """Gives every member pod its own DNS name."""
     return _service(
-        cluster,
-        namespace,
-        uid,
-        name=names.headless_name(cluster),
-        spec={
+        owned(cluster, namespace, uid, name=names.headless_name(cluster)),
+        {
             "clusterIP": "None",
             # A joining member becomes ready only after its peers can resolve its name.
             "publishNotReadyAddresses": True,
@@ -58,16 +55,8 @@ def client_service(
         # Otherwise the NetworkPolicy would see a node's address in place of the client's.
         reach["externalTrafficPolicy"] = "Local"
     return _service(
-        cluster,
-        namespace,
-        uid,
-        name=cluster,
-        annotations=dict(spec.service.annotations),
-        spec={
-            **reach,
-            "selector": selector,
-            "ports": [_port("client", names.CLIENT_PORT)],
-        },
+        owned(cluster, namespace, uid, annotations=dict(spec.service.annotations)),
+        {**reach, "selector": selector, "ports": [_port("client", names.CLIENT_PORT)]},
     )
 
 
@@ -75,20 +64,6 @@ def _port(name: str, port: int) -> Manifest:
     return {"name": name, "port": port, "targetPort": name, "protocol": "TCP"}
 
 
-def _service(
-    cluster: str, namespace: str, uid: str, *, name: str, spec: Manifest, annotations: Manifest | None = None
-) -> Manifest:
-    return stamped(
-        {
-            "apiVersion": "v1",
-            "kind": "Service",
-            "metadata": {
-                "name": name,
-                "namespace": namespace,
-                "labels": names.common_labels(cluster, "member"),
-                "annotations": annotations or {},
-                "ownerReferences": [owner_reference("KVCluster", cluster, uid)],
-            },
-            "spec": {"ipFamilyPolicy": "PreferDualStack", **spec},
-        }
-    )
+def _service(metadata: Manifest, spec: Manifest) -> Manifest:
+    spec = {"ipFamilyPolicy": "PreferDualStack", **spec}
+    return stamped({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})

@@ -19,7 +19,7 @@ from kvoperator.manifests.additions import hashed_additions, quota_annotations, 
 from kvoperator.manifests.agent import AgentStorage, agent_container, near_archiver
 from kvoperator.manifests.images import node_image
 from kvoperator.manifests.kvctl import DEFAULT_CONTAINER, add_kvctl_access
-from kvoperator.manifests.metadata import Manifest, field_env, owner_reference, short_hash, stamped
+from kvoperator.manifests.metadata import Manifest, field_env, owned, short_hash, stamped
 from kvoperator.manifests.restore import Founder, Restorer
 from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
@@ -180,13 +180,7 @@ def stateful_set(inputs: WorkloadInputs) -> Manifest:
         {
             "apiVersion": "apps/v1",
             "kind": "StatefulSet",
-            "metadata": {
-                "name": cluster,
-                "namespace": inputs.namespace,
-                "labels": names.common_labels(cluster, "member"),
-                "annotations": recovery,
-                "ownerReferences": [owner_reference("KVCluster", cluster, inputs.uid)],
-            },
+            "metadata": owned(cluster, inputs.namespace, inputs.uid, annotations=recovery),
             "spec": {
                 "replicas": inputs.replicas,
                 "serviceName": names.headless_name(cluster),

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Any, Final, NewType
 
-from kvoperator.model.conditions import Reason
+from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.inspection import Inspection
 from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.restore import Progress, RestoreRun
@@ -325,7 +325,7 @@ class Observed:
     annotations: Mapping[str, str] = field(default_factory=dict)
     has_new_defaults: bool = False
     """The cluster was created by version 0.2.0 or later; see `model.age`."""
-    children: Mapping[ChildKind, Mapping[str, object]] = field(default_factory=dict)
+    children: Mapping[ChildKind, Mapping[str, Any]] = field(default_factory=dict)
     """The objects that exist, by kind."""
     workload: ObservedWorkload | None = None
     pods: tuple[ObservedPod, ...] = ()
@@ -362,6 +362,12 @@ class Observed:
 
     def claim(self, ordinal: int) -> ObservedClaim | None:
         return next((claim for claim in self.claims if claim.ordinal == ordinal), None)
+
+    @property
+    def was_ready(self) -> bool:
+        """Whether the last status says Ready for the present spec."""
+        ready = self.status.condition(ConditionType.READY)
+        return ready is not None and ready.is_good and ready.observed_generation == self.generation
 
     @property
     def is_fenced(self) -> bool:

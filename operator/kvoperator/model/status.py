@@ -96,6 +96,9 @@ class PreviousStatus:
     def condition(self, kind: str) -> Condition | None:
         return next((found for found in self.conditions if found.type == kind), None)
 
+    def holds(self, kind: str) -> bool:
+        return any((one.type, one.status) == (kind, "True") for one in self.conditions)
+
     def reason(self, kind: str) -> str:
         found = self.condition(kind)
         return found.reason if found else ""

@@ -19,6 +19,8 @@ _BEFORE_OPTIONS: Final = re.compile(
     r"\bkubectl(?: kv(?= \w)|(?= (?:annotate|delete|describe|edit|get|logs|patch|scale) \w))"
 )
 
+_REMEDIES: Final = {str(reason): reason.remedy for reason in Reason}
+_INVERTED: Final = frozenset(kind for kind in ConditionType if Trait.INVERTED in kind.traits)
 _NEVER_BAD: Final = ("Progressing", "Hibernated")
 _NORMAL: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
 _NO_NEWS: Final = (Reason.SINGLE_ZONE, Reason.TOO_FEW_VOTERS)
@@ -70,7 +72,7 @@ def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> l
 
 
 def _remedy(cluster: Cluster, reason: str) -> str:
-    remedy = Reason(reason).remedy if reason in set(Reason) else ""
+    remedy = _REMEDIES.get(reason, "")
     return remedy.replace("NAMESPACE", cluster.namespace).replace("NAME", cluster.name)
 
 
@@ -80,6 +82,6 @@ def _is_bad(condition: Json) -> bool:
         return False
     if kind == "Ready" and condition.get("reason") in (Reason.BACKUP_PENDING, Reason.NOT_CHECKED):
         return True
-    if kind in set(ConditionType) and Trait.INVERTED in ConditionType(kind).traits:
+    if kind in _INVERTED:
         return status == "True"
     return status == "False" or (status == "Unknown" and kind in ("Ready", "Available"))

@@ -12,7 +12,6 @@ from kvoperator.base.metrics import Metrics
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event, EventRecorder
 from kvoperator.clients.kube import CLUSTERS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS, KubeApi, Manifest
-from kvoperator.clients.objects import is_controlled_by
 from kvoperator.clients.pod_state import PodState
 from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.errors import (
@@ -23,6 +22,7 @@ from kvoperator.errors import (
     KubeUnavailableError,
 )
 from kvoperator.manifests.agent import target_of
+from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 from kvoperator.model.consent import ConsentPolicy, consent_for_snapshot
 from kvoperator.model.job import ObservedJob
@@ -247,7 +247,7 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         one.get("type"): one for one in status.get("conditions") or () if one.get("status") == "True"
     }
     failed = conditions.get("Failed") or {}
-    own = [pod for pod in pods if is_controlled_by(pod, job["metadata"]["uid"])]
+    own = [pod for pod in pods if is_owned_by(pod, job["metadata"]["uid"])]
     own.sort(key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
     agent_message, pod_message, is_running = "", "", False
     held_pod, held_code = None, None
@@ -270,7 +270,7 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         held_pod=held_pod,
         name=job["metadata"]["name"],
         target=target_of(job),
-        is_owned=is_controlled_by(job, owner_uid),
+        is_owned=is_owned_by(job, owner_uid),
         has_succeeded="Complete" in conditions or "SuccessCriteriaMet" in conditions or held_code == 0,
         has_failed="Failed" in conditions or (bool(held_code) and is_last_try),
         failure=str(failed.get("reason") or ""),

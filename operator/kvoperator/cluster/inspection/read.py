@@ -1,6 +1,5 @@
 """Reads the Secrets that a cluster's spec names, and checks them."""
 
-import base64
 from dataclasses import replace
 
 from kvoperator.clients.cache import Cache
@@ -8,6 +7,7 @@ from kvoperator.clients.kube import SECRETS
 from kvoperator.cluster.inspection.checks import Files, Use, check
 from kvoperator.cluster.plan.facts.transport import next_transport
 from kvoperator.errors import KubeRefusedError
+from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
 from kvoperator.model.inspection import Finding, Inspection
@@ -79,9 +79,7 @@ async def _inspect(
         if secret is None:
             missing.append(name)
         else:
-            secrets[name] = {
-                key: base64.b64decode(text or "") for key, text in (secret.get("data") or {}).items()
-            }
+            secrets[name] = content_of(secret)
     found = check(uses, secrets, now_s)
     found = replace(found, unreadable=(*refused, *found.unreadable))
     if is_managed:

@@ -6,7 +6,7 @@ from math import inf
 from typing import Final, TypeVar
 
 from kvoperator.cluster.plan.changes import Change
-from kvoperator.manifests.metadata import Manifest, drift
+from kvoperator.manifests.metadata import Manifest, drift, is_owned_by
 from kvoperator.model import names
 from kvoperator.model.status import from_timestamp
 
@@ -38,9 +38,12 @@ def is_own(obj: Manifest, cluster_uid: str, wanted: Mapping[str, str]) -> bool:
     """Judged by the ``wanted`` labels too, because an object from a backup has lost its owner."""
     spec = obj.get("spec") or {}
     selector = spec.get("selector") or spec.get("podSelector") or {}
-    is_managed = any(one.get("uid") == cluster_uid for one in obj["metadata"].get("ownerReferences") or ())
     labels = obj["metadata"].get("labels") or {}
-    return is_managed or wanted.items() <= labels.items() or selector == {"matchLabels": wanted}
+    return (
+        is_owned_by(obj, cluster_uid)
+        or wanted.items() <= labels.items()
+        or selector == {"matchLabels": wanted}
+    )
 
 
 def correction(wanted: Manifest, live: Manifest | None) -> Iterator[Change[Apply]]:

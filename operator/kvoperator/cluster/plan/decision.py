@@ -1,7 +1,7 @@
 """The input and the result of a planner rule."""
 
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import Enum, StrEnum
 from typing import Final
 
 from kvoperator.cluster.plan.changes import Attempts, change_of
@@ -12,7 +12,7 @@ from kvoperator.manifests.tls import transport_of
 from kvoperator.model import names
 from kvoperator.model.actions import Action
 from kvoperator.model.advice import Advice, Remedy, Verdict, advise
-from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
 from kvoperator.model.observed import ClusterId, Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import Images, Operation, OperationType, Step, from_timestamp
@@ -91,6 +91,16 @@ class Context:
         if last is None or last.status == ConditionStatus.TRUE:
             return 0.0
         return self.now_s - from_timestamp(last.last_transition)
+
+    def condition(
+        self,
+        kind: StrEnum,
+        status: ConditionStatus | bool,
+        reason: str,
+        message: str,
+        remedies: tuple[Remedy, ...] = (),
+    ) -> Condition:
+        return condition(kind, status, reason, message, remedies, generation=self.observed.generation)
 
     def is_outdated(self, pod: ObservedPod) -> bool:
         """Whether the pod needs a restart: for changed settings, or to release the volume with a snapshot."""

@@ -9,7 +9,7 @@ from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
 from kvoperator.model.auth import ROOT, login_secret_name, password_problem
-from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import awaits_fill
 from kvoperator.model.names import LABEL_USER
 from kvoperator.model.spec import Retention
@@ -199,17 +199,14 @@ def plan_following(
 
 
 def _condition(context: Context, status: ConditionStatus | bool, reason: Reason, message: str) -> Condition:
-    return condition(
-        ConditionType.AUTHENTICATION_READY, status, reason, message, generation=context.observed.generation
-    )
+    return context.condition(ConditionType.AUTHENTICATION_READY, status, reason, message)
 
 
 def _unchanged(context: Context, message: str) -> Condition:
-    before = (
-        one for one in context.observed.status.conditions if one.type == ConditionType.AUTHENTICATION_READY
-    )
-    lasting = (one for one in before if one.reason in (Reason.ENABLED, Reason.PASSWORD_DRIFTED))
-    return next(lasting, None) or _condition(context, False, Reason.PENDING, message)
+    before = context.observed.status.condition(ConditionType.AUTHENTICATION_READY)
+    if before is not None and before.reason in (Reason.ENABLED, Reason.PASSWORD_DRIFTED):
+        return before
+    return _condition(context, False, Reason.PENDING, message)
 
 
 def _problem(context: Context, reason: Reason, message: str) -> Proposal[AuthAction]:

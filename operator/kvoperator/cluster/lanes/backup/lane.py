@@ -21,8 +21,7 @@ from kvoperator.errors import KubeRefusedError, OperatorError
 from kvoperator.manifests.archiver import Archiver, selector_labels
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.backup import ARCHIVER_CONTAINER, archiver_name
-from kvoperator.model.conditions import ConditionStatus, ConditionType, condition
-from kvoperator.model.conditions import Reason as ClusterReason
+from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_BACKUP_NOW
 
 __all__ = ["LANE"]
@@ -33,7 +32,7 @@ _LOOK_AGAIN_S: Final = 2.0
 
 async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     observed, backup = context.observed, context.spec.backup
-    old = next((one for one in observed.status.conditions if one.type == ConditionType.BACKUP_READY), None)
+    old = observed.status.condition(ConditionType.BACKUP_READY)
     if backup is None and old is None and not await _has_archiver(context, tools):
         return Proposal(conditions=rival_conditions(context, None), sections={"backup": None})
     if old is not None and old.status == ConditionStatus.FALSE:
@@ -44,9 +43,8 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})
         # The condition reminds the next pass to look for the archiver's objects.
-        unknown, generation = ConditionStatus.UNKNOWN, observed.generation
-        kept = condition(
-            ConditionType.BACKUP_READY, unknown, ClusterReason.PENDING, "stopping", generation=generation
+        kept = context.condition(
+            ConditionType.BACKUP_READY, ConditionStatus.UNKNOWN, Reason.PENDING, "stopping"
         )
         return Proposal(
             changes=wanted, conditions=(kept, *rivals) if wanted else rivals, sections={"backup": None}

@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.model.advice import Outcome, Remedy, Verdict, advise
 from kvoperator.model.backup_status import ArchiverReport
-from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
 from kvoperator.model.standbys import ignored_standbys
 
@@ -30,7 +30,7 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
         Remedy("To continue with that data", f"{restore} -n {observed.namespace}", Outcome.RESTORES_BACKUP),
         _ignoring(context, "To do without it", others),
     )
-    return (condition(ConditionType.ARCHIVE_CONTINUED, False, *verdict, generation=observed.generation),)
+    return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *verdict),)
 
 
 def _ignoring(context: Context, purpose: str, archives: Iterable[str]) -> Remedy:
@@ -49,7 +49,7 @@ def rival_conditions(context: Context, report: ArchiverReport | None) -> tuple[C
     if rival := _rival(context, report):
         if not observed.statuses:  # only the members know whether they are fenced
             return before
-        return (condition(kind, False, *rival, generation=observed.generation),)
+        return (context.condition(kind, False, *rival),)
     is_unknown = context.spec.backup is not None and not report.location
     return before if is_unknown else ()
 

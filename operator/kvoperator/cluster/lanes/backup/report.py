@@ -24,7 +24,6 @@ from kvoperator.model.conditions import (
     ConditionStatus,
     ConditionType,
     Reason,
-    condition,
 )
 from kvoperator.model.messages import shortened
 from kvoperator.model.names import ANNOTATION_BACKUP_OUTLIVES
@@ -84,12 +83,8 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
     has_news = (
         bool(changed if is_due or not is_heard else changed - _MOVING) or status.keys() != before.keys()
     )
-    shown = condition(
-        ConditionType.BACKUP_READY,
-        _STATUS.get(reason, ConditionStatus.FALSE),
-        reason,
-        message,
-        generation=context.observed.generation,
+    shown = context.condition(
+        ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), reason, message
     )
     is_kept = not has_news and old is not None and old.reason == reason
     if is_kept and old is not None and reason is Reason.BACKUP_FAILING:

@@ -15,7 +15,7 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.transport import present_transports
 from kvoperator.manifests.certificates import peer_names, server_names
 from kvoperator.model import tls
-from kvoperator.model.conditions import ConditionType, Reason, condition
+from kvoperator.model.conditions import ConditionType, Reason
 
 __all__ = ["Group", "Leaf", "Step", "Stored", "Write", "groups_of", "plan_certificates"]
 
@@ -165,9 +165,7 @@ def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposa
     else:
         reason, message = Reason.ISSUED, "the operator renews the certificates"
     is_well = reason in (Reason.ISSUED, Reason.REPLACING_AUTHORITY)
-    found = condition(
-        ConditionType.CERTIFICATES_ISSUED, is_well, reason, message, generation=context.observed.generation
-    )
+    found = context.condition(ConditionType.CERTIFICATES_ISSUED, is_well, reason, message)
     return Proposal(changes=changes, conditions=(found,))
 
 

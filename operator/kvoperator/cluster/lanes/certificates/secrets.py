@@ -10,8 +10,8 @@ from kvnode.pem import plain_certificates
 from kvoperator.base import certificates
 from kvoperator.base.certificates import KeyPair
 from kvoperator.clients.kube import Manifest
-from kvoperator.clients.objects import is_controlled_by
 from kvoperator.cluster.lanes.certificates.plan import Step, Stored, Write
+from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 from kvoperator.model.observed import Observed
 from kvoperator.model.status import from_timestamp, to_timestamp
@@ -51,7 +51,7 @@ def stored_in(secret: Manifest, authority: Manifest | None, observed: Observed) 
     is_authority, generation = secret is authority, annotations.get(names.ANNOTATION_AUTHORITY_GENERATION, "")
     bundle = _bundle(secret) if is_authority else _data(secret, "ca.crt")
     trusted = _expiries_s(bundle) if is_authority else {}
-    is_owned = is_controlled_by(secret, observed.uid)
+    is_owned = is_owned_by(secret, observed.uid)
     return Stored(
         version=metadata["resourceVersion"],
         is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),

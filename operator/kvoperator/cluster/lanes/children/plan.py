@@ -67,10 +67,7 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
 def _waits_for_authentication(context: Context) -> bool:
     """Clients must not reach a new cluster before managed authentication is on, and its users are checked."""
     observed = context.observed
-    is_on = any(
-        (one.type, one.status) == (ConditionType.AUTHENTICATION_READY, "True")
-        for one in observed.status.conditions
-    )
+    is_on = observed.status.holds(ConditionType.AUTHENTICATION_READY)
     is_new = ChildKind.CLIENT_SERVICE not in observed.children
     return is_new and (awaits_users(observed) or (context.spec.root_secret is not None and not is_on))
 
@@ -87,12 +84,9 @@ def _is_founded_for_good(observed: Observed) -> bool:
 
 def _delete_network_policy(context: Context) -> Iterator[Change[ChildAction]]:
     live = context.observed.children.get(ChildKind.NETWORK_POLICY)
-    metadata = live.get("metadata") if live is not None else None
-    if not isinstance(metadata, dict) or is_name_taken(context.observed):
+    if live is None or is_name_taken(context.observed) or wanted_policy(context.spec, context.observed):
         return
-    if wanted_policy(context.spec, context.observed) is not None:
-        return
-    action = DeleteObject(kind="NetworkPolicy", name=str(metadata["name"]), uid=str(metadata["uid"]))
+    action = DeleteObject(kind="NetworkPolicy", name=live["metadata"]["name"], uid=live["metadata"]["uid"])
     message = "opening the peer port: spec.networkPolicy.enabled is false"
     if context.spec.closes_peer_port:
         message = "deleting the cluster's NetworkPolicy: the namespace's own policies decide"

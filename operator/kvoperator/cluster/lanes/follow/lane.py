@@ -46,7 +46,7 @@ _LOOK_AGAIN_S: Final[dict[str, float]] = {
 
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
-    old = next((one for one in context.observed.status.conditions if one.type in LANE.conditions), None)
+    old = context.observed.status.condition(ConditionType.FOLLOWING)
     if context.spec.follow is None and old is None and not await _is_forgotten(context, tools):
         return Proposal()
     if old is not None and old.reason in (Reason.FOLLOWER_FAILED, Reason.FOLLOW_INTERRUPTED):

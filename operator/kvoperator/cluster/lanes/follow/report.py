@@ -20,7 +20,7 @@ from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_patch, by_recreating
 from kvoperator.model.advice import Outcome, Remedy
-from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionType, Reason, condition
+from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Condition, ConditionType, Reason
 from kvoperator.model.follow import (
     FOLLOWER_CONTAINER,
     FollowReport,
@@ -77,9 +77,7 @@ class _Verdict(NamedTuple):
 
 def show(context: Context, found: Found) -> Shown:
     follow, report, before = context.spec.follow, found.report, status_before(context)
-    old = next(
-        (one for one in context.observed.status.conditions if one.type == ConditionType.FOLLOWING), None
-    )
+    old = context.observed.status.condition(ConditionType.FOLLOWING)
     if follow is None and report is not None and report.stage in (Stage.NONE, Stage.UNSUPPORTED):
         return Shown()
     status: dict[str, Any]
@@ -105,12 +103,10 @@ def show(context: Context, found: Found) -> Shown:
         status["checkTime"] = to_timestamp(context.now_s)
     if follow is None and verdict.phase is Phase.PROMOTED and found.workload is None:
         return Shown(status)  # without the condition, later passes look for nothing
-    is_well, generation = verdict.reason is Reason.FOLLOWING, context.observed.generation
-    kind = ConditionType.FOLLOWING
+    kind, is_well = ConditionType.FOLLOWING, verdict.reason is Reason.FOLLOWING
     # The message may be that of an earlier pass.
     remedies = tuple(one for one in verdict.remedies if one.command in status["message"])
-    shown = condition(kind, is_well, verdict.reason, status["message"], remedies, generation=generation)
-    return Shown(status, shown)
+    return Shown(status, context.condition(kind, is_well, verdict.reason, status["message"], remedies))
 
 
 def _is_earlier_move(context: Context, found: Found, report: FollowReport, old: Condition | None) -> bool:

@@ -9,9 +9,9 @@ from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.transport import present_transports
 from kvoperator.manifests.issuer import certificates
-from kvoperator.manifests.metadata import Manifest, drift
+from kvoperator.manifests.metadata import Manifest, drift, is_owned_by
 from kvoperator.model import names
-from kvoperator.model.conditions import ConditionType, Reason, condition
+from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.names import HAD_CONSENT
 from kvoperator.model.status import from_timestamp
 
@@ -52,8 +52,7 @@ def plan_issuer(context: Context, found: Found, *, has_consent: bool) -> Proposa
             manifest["metadata"]["annotations"] = {HAD_CONSENT: "true"}
 
     def report(reason: Reason, message: str, *changes: Change[Apply | Delete]) -> Proposal[Apply | Delete]:
-        is_well, generation = reason is Reason.ISSUED, context.observed.generation
-        shown = (condition(ConditionType.ISSUER_READY, is_well, reason, message, generation=generation),)
+        shown = (context.condition(ConditionType.ISSUER_READY, reason is Reason.ISSUED, reason, message),)
         if reason is Reason.PENDING:
             return Proposal(changes=changes, conditions=shown, requeue_after_s=_LOOK_AGAIN_S)
         return Proposal(conditions=shown)
@@ -83,14 +82,11 @@ def plan_issuer(context: Context, found: Found, *, has_consent: bool) -> Proposa
 
 
 def refuse_issuer(context: Context, found: Found, problem: str) -> Proposal[Apply | Delete]:
-    generation = context.observed.generation
     if found.certificates:
         problem += ". The cluster's Certificates are renewed until you delete them"
     elif found.secrets:
         problem += ". Until then, the certificates aren't renewed, and the cluster stops when they expire"
-    shown = condition(
-        ConditionType.ISSUER_READY, False, Reason.ISSUER_NOT_ALLOWED, problem, generation=generation
-    )
+    shown = context.condition(ConditionType.ISSUER_READY, False, Reason.ISSUER_NOT_ALLOWED, problem)
     return Proposal(conditions=(shown,))
 
 
@@ -99,8 +95,7 @@ def with_warning(
 ) -> Proposal[Apply | Delete]:
     if not problem:
         return proposal
-    generation = context.observed.generation
-    shown = condition(ConditionType.ISSUER_ALLOWED, False, Reason.NO_CONSENT, problem, generation=generation)
+    shown = context.condition(ConditionType.ISSUER_ALLOWED, False, Reason.NO_CONSENT, problem)
     return replace(proposal, conditions=(*proposal.conditions, shown))
 
 
@@ -153,14 +148,7 @@ def _why_unready(
             Reason.CERT_MANAGER_MISSING,
             f"nothing handles Certificate {name}. Check that cert-manager runs",
         )
-    own = (
-        one
-        for one in requests
-        if any(
-            owner["uid"] == certificate["metadata"]["uid"]
-            for owner in one["metadata"].get("ownerReferences", ())
-        )
-    )
+    own = (one for one in requests if is_owned_by(one, certificate["metadata"]["uid"]))
     request = min(own, key=lambda one: _age_s(one, now_s), default=None)
     ready = _condition(request or {}, "Ready")
     if request is None or ready.get("status") == "True":

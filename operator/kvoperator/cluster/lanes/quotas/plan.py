@@ -10,7 +10,7 @@ from typing import Final
 from kvoperator.cluster.lanes.quotas.precedence import Wanted
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
-from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason, condition
+from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.quotas import CLUSTER_OWNER, QuotaCheck, QuotaRule, UserQuotas
 
@@ -61,7 +61,8 @@ def plan_quotas(context: Context, users: Sequence[UserQuotas], check: QuotaCheck
         subject="quotas",
         description=f"changing the quotas for {_names([*new, *old])}",
         needs_second_look=False,  # the lane itself lists the rules again
-        is_routine=bool(check.failure) or _is_ready(context),
+        # After a change of its own spec, the cluster becomes Ready only once the rules are set.
+        is_routine=bool(check.failure) or context.observed.was_ready,
     )
     return replace(proposal, changes=(change,))
 
@@ -101,20 +102,8 @@ def _shown(
         {"name": one.name, "uid": one.uid, "generation": one.generation, "reason": why.value, "message": text}
         for one, (why, text) in users
     ]
-    return Proposal(
-        conditions=(
-            condition(ConditionType.QUOTAS_READY, status, *own, generation=context.observed.generation),
-        ),
-        sections={"quotas": {"users": entries}},
-    )
-
-
-def _is_ready(context: Context) -> bool:
-    """After a change of its own spec, the cluster becomes Ready only once the rules are set."""
-    ready = (ConditionType.READY, "True", context.observed.generation)
-    return any(
-        (one.type, one.status, one.observed_generation) == ready for one in context.observed.status.conditions
-    )
+    shown = context.condition(ConditionType.QUOTAS_READY, status, *own)
+    return Proposal(conditions=(shown,), sections={"quotas": {"users": entries}})
 
 
 def _names(rules: Sequence[QuotaRule]) -> str:

@@ -1,6 +1,5 @@
 """The entry of this lane in the table. It makes no request for a cluster without readers."""
 
-import base64
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -21,6 +20,7 @@ from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.errors import KubeRefusedError, MemberRefusedError, MemberTooOldError
+from kvoperator.manifests.credentials import content_of
 from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL
 from kvoperator.model.readers import reader_host
@@ -60,8 +60,7 @@ async def _certificate_problem(context: Context, tools: Tools) -> str:
     hosts = tuple(reader_host(observed.name, observed.namespace, n) for n in range(context.spec.readers))
     use = Use(secret=tls.peer_secret, trusted_by="", usages=(), hosts=hosts)
     with suppress(KubeRefusedError):  # the operator needs only its own Secret
-        secret = await tools.cache.get(SECRETS, observed.namespace, use.secret) or {}
-        files = {key: base64.b64decode(text or "") for key, text in (secret.get("data") or {}).items()}
+        files = content_of(await tools.cache.get(SECRETS, observed.namespace, use.secret))
         for finding in check([use], {use.secret: files}, context.now_s).findings:
             if finding.reason is Reason.WRONG_CERTIFICATE_NAME:
                 tools.cache.forget_secrets(observed.namespace)  # the user may be correcting it

@@ -22,7 +22,7 @@ from kvoperator.manifests.tls import schemes, transport_of
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import DeletePod, PatchPod, RemoveMember, UpdateMember
-from kvoperator.model.conditions import Condition, ConditionType, Reason
+from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.observed import ChildKind, MemberView, ObservedPod
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.readers import ROLE, reader_host, reader_name, reader_selector, workload_name
@@ -106,11 +106,6 @@ class Readers:
             if is_narrow and names.FIELD_MANAGER in (live["metadata"].get("labels") or {}).values():
                 return Hold(Reason.READERS_WAITING, f"waiting for the {kind} to select the readers")
         return None
-
-    @property
-    def last_condition(self) -> Condition | None:
-        conditions = self.context.observed.status.conditions
-        return next((one for one in conditions if one.type == ConditionType.READERS_READY), None)
 
     def is_serving(self, ordinal: int) -> bool:
         pod = self.pods.get(ordinal)
@@ -226,8 +221,9 @@ class Readers:
 
     def is_starting(self, ordinal: int) -> bool:
         """Whether the reader is down, and the others should still wait for it."""
-        pod, shown, now_s = self.pods.get(ordinal), self.last_condition, self.context.now_s
+        pod, now_s = self.pods.get(ordinal), self.context.now_s
         if pod is None:
+            shown = self.context.observed.status.condition(ConditionType.READERS_READY)
             since_s = from_timestamp(shown.last_transition) if shown and shown.status == "False" else now_s
         elif pod.is_terminating:
             return not pod.is_node_lost

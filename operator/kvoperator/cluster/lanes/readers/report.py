@@ -8,7 +8,7 @@ from kvoperator.cluster.lanes.readers.refusals import read_refusal
 from kvoperator.cluster.plan.decision import START_S
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.network import network_hint
-from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.observed import hex_id
 from kvoperator.model.readers import reader_name
 
@@ -37,18 +37,17 @@ def readers_condition(readers: Readers, warnings: Mapping[int, str], *, work: st
 
     ``work`` describes the lane's next change, if it has one.
     """
-    spec, generation = readers.context.spec, readers.context.observed.generation
-    kind, order = ConditionType.READERS_READY, list(Reason)
-    if readers.context.mode is Mode.HIBERNATED:
-        return condition(kind, False, Reason.HIBERNATED, "spec.hibernated is set", generation=generation)
+    context, kind, order = readers.context, ConditionType.READERS_READY, list(Reason)
+    if context.mode is Mode.HIBERNATED:
+        return context.condition(kind, False, Reason.HIBERNATED, "spec.hibernated is set")
     problems = list(_problems(readers, warnings))
-    count = f"{sum(map(readers.is_serving, readers.pods))} of {spec.readers} readers serve"
+    count = f"{sum(map(readers.is_serving, readers.pods))} of {context.spec.readers} readers serve"
     if problems:
         reason, message = max(problems, key=lambda one: order.index(one[0]))
-        return condition(kind, False, reason, f"{count}; {message}", generation=generation)
+        return context.condition(kind, False, reason, f"{count}; {message}")
     if work:
-        return condition(kind, False, Reason.READERS_CHANGING, f"{count}; {work}", generation=generation)
-    return condition(kind, True, Reason.READERS_SERVING, count, generation=generation)
+        return context.condition(kind, False, Reason.READERS_CHANGING, f"{count}; {work}")
+    return context.condition(kind, True, Reason.READERS_SERVING, count)
 
 
 def _problems(readers: Readers, warnings: Mapping[int, str]) -> Iterator[tuple[Reason, str]]:

@@ -13,7 +13,7 @@ from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import awaited_roles, awaits_users, is_stopped
 from kvoperator.model import auth
-from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.status import from_timestamp
@@ -64,7 +64,7 @@ def plan_absent(context: Context, *, has_kvusers: bool) -> Proposal[Action]:
     """While no member serves. A cluster that was stopped, or is new, may come up with deleted users."""
     spec, observed = context.spec, context.observed
     is_new = observed.status.cluster_id is None and ChildKind.CLIENT_SERVICE not in observed.children
-    had_accounts = any(one.type == ConditionType.USERS_MATCH for one in observed.status.conditions)
+    had_accounts = observed.status.condition(ConditionType.USERS_MATCH) is not None
     may_have_accounts = has_kvusers or had_accounts or spec.auth_secret or (is_new and spec.has_tls)
     must_close = awaits_users(observed) or (may_have_accounts and (is_new or is_stopped(observed)))
     if not must_close or is_following(spec.follow, observed.status):
@@ -152,7 +152,7 @@ def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[
 
 
 def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool) -> Proposal[Action]:
-    before = context.observed.status.conditions
+    before = context.observed.status
     change: Change[Action] = Change(
         action=RemoveAccounts(orphans),
         subject="accounts",
@@ -160,9 +160,9 @@ def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool)
         # The lane itself lists the KVUsers again, but the members may have answered just before a fence.
         needs_second_look=has_moved,
         # A cluster that wakes or is restored becomes Ready only afterwards.
-        is_routine=any((one.type, one.status) == (ConditionType.READY, "True") for one in before),
+        is_routine=before.holds(ConditionType.READY),
     )
-    has_matched = any((one.type, one.status) == (ConditionType.USERS_MATCH, "True") for one in before)
+    has_matched = before.holds(ConditionType.USERS_MATCH)
     # Deleting a KVUser is ordinary, so warn only if the next pass still finds its user. Without a login in
     # the spec, the condition must stay: it tells `plan_absent` that there are accounts.
     if has_matched and change.is_routine and context.spec.auth_secret:
@@ -179,6 +179,4 @@ def _conditions(context: Context, reason: Reason, message: str) -> tuple[Conditi
     if reason in (Reason.USERS_WITHOUT_KVUSER, Reason.USERS_NOT_CHECKED) and awaits_users(context.observed):
         reason, message = Reason.SERVICE_CLOSED, f"the client Service is closed: {message}"
     status = ConditionStatus.UNKNOWN if reason is Reason.PENDING else reason is Reason.USERS_MATCH
-    return (
-        condition(ConditionType.USERS_MATCH, status, reason, message, generation=context.observed.generation),
-    )
+    return (context.condition(ConditionType.USERS_MATCH, status, reason, message),)

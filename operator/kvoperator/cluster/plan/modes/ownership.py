@@ -8,6 +8,7 @@ from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.network import is_name_taken, wanted_policy
 from kvoperator.cluster.plan.facts.past import former_id
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, fresh_start
+from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, PatchClaim
 from kvoperator.model.advice import Advice, Outcome, Remedy
@@ -15,20 +16,7 @@ from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.status import parse_id
 
-__all__ = [
-    "adopt_volumes",
-    "check_volumes",
-    "is_owned",
-    "refuse_foreign_objects",
-    "replace_restored_workload",
-]
-
-
-def is_owned(live: object, uid: str) -> bool:
-    """Whether this KVCluster owns the object, judged by uid."""
-    metadata = live.get("metadata") if isinstance(live, dict) else None
-    references = metadata.get("ownerReferences") if isinstance(metadata, dict) else None
-    return any(isinstance(reference, dict) and reference.get("uid") == uid for reference in references or ())
+__all__ = ["adopt_volumes", "check_volumes", "refuse_foreign_objects", "replace_restored_workload"]
 
 
 def _former_cluster(claim: ObservedClaim) -> str | None:
@@ -125,10 +113,10 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
         is_users = kind is ChildKind.NETWORK_POLICY and is_name_taken(observed)
         if is_users and wanted_policy(context.spec, observed) is None:
             continue
-        if not is_owned(live, observed.uid) and not _has_lost_owner(live, observed.name):
+        if not is_owned_by(live, observed.uid) and not _has_lost_owner(live, observed.name):
             return wait(
-                f"{kind} {_name_of(live)} exists, and this KVCluster doesn't own it: delete it, or give the "
-                "cluster another name",
+                f"{kind} {live['metadata']['name']} exists, and this KVCluster doesn't own it: delete it, or "
+                "give the cluster another name",
                 reason=Reason.NAME_TAKEN,
             )
     return None
@@ -186,8 +174,3 @@ def _ways_without(context: Context, claims: str) -> Iterator[Remedy]:
     if context.spec.backup and context.spec.backup.restores_itself:
         patch = by_patch(context.observed, "To begin without data", {"backup": {"autoRestore": False}})
         yield Remedy(patch.purpose, f"{patch.command} && {deletion.command}", Outcome.EMPTY)
-
-
-def _name_of(live: object) -> str:
-    metadata = live.get("metadata") if isinstance(live, dict) else None
-    return str(metadata.get("name")) if isinstance(metadata, dict) else "?"

@@ -10,7 +10,7 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.remedies import by_patch, by_request
 from kvoperator.model.advice import Verdict, advise
-from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.quantity import quantity_text
 from kvoperator.model.risk import ALL_WRITES, UNKNOWN, Survives, bound_text
@@ -51,11 +51,11 @@ _STATUS: Final[Mapping[str, ConditionStatus]] = {
 
 
 def redundancy_conditions(context: Context) -> list[Condition]:
-    found, generation = [], context.observed.generation
+    found = []
     for unit in (_NODE, _ZONE):
         verdict = _judge(context, unit)
         status = _STATUS.get(verdict.reason, False)
-        found.append(condition(unit.kind, status, *verdict, generation=generation))
+        found.append(context.condition(unit.kind, status, *verdict))
     return found
 
 
@@ -109,9 +109,7 @@ def memory_conditions(context: Context) -> Iterator[Condition]:
                 purpose = "Delete keys, revoke leases and compact, or raise the limit"
                 remedy = by_patch(observed, purpose, {"resources": {"limits": {"memory": needed}}})
                 verdict = advise(Reason(code), problem, remedy)
-                yield condition(
-                    ConditionType.MEMORY_SUFFICIENT, False, *verdict, generation=observed.generation
-                )
+                yield context.condition(ConditionType.MEMORY_SUFFICIENT, False, *verdict)
                 return
 
 

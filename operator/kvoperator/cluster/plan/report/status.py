@@ -65,10 +65,7 @@ def report(
         ConditionType.PEERS_PROTECTED: _peers_protected(context),
     }
     conditions = (
-        *(
-            condition(kind, status, *why, generation=observed.generation)
-            for kind, (status, why) in judged.items()
-        ),
+        *(context.condition(kind, status, *why) for kind, (status, why) in judged.items()),
         storage_ready(context, decision),
         policies_respected(context.spec, observed),
         *upgrade_conditions(context, upgrade),
@@ -118,27 +115,22 @@ def _version(observed: Observed) -> str:
 def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterStatus:
     """The previous status with the spec's error in its conditions."""
     status, generation = observed.status, observed.generation
+
+    def because_of_spec(kind: ConditionType, holds: ConditionStatus | bool, text: str) -> Condition:
+        return condition(kind, holds, Reason.SPEC_INVALID, text, generation=generation)
+
     invalid = [
-        condition(ConditionType.SPEC_INVALID, True, Reason.SPEC_INVALID, message, generation=generation),
-        condition(ConditionType.READY, False, Reason.SPEC_INVALID, message, generation=generation),
+        because_of_spec(ConditionType.SPEC_INVALID, True, message),
+        because_of_spec(ConditionType.READY, False, message),
         _degraded_by_spec(observed, message),
     ]
     ready = sum(pod.is_ready and not pod.is_terminating for pod in observed.pods)
     if status.member_ids and ready < quorum_of(len(status.member_ids)):
         problem = f"too few pods are ready, and the operator starts none. Correct the spec: {message}"
-        invalid.append(
-            condition(ConditionType.AVAILABLE, False, Reason.SPEC_INVALID, problem, generation=generation)
-        )
-    elif any(
-        (one.type, one.reason) == (ConditionType.AVAILABLE, Reason.SPEC_INVALID) for one in status.conditions
-    ):
-        problem, unknown = (
-            f"the members are not checked. Correct the spec: {message}",
-            ConditionStatus.UNKNOWN,
-        )
-        invalid.append(
-            condition(ConditionType.AVAILABLE, unknown, Reason.SPEC_INVALID, problem, generation=generation)
-        )
+        invalid.append(because_of_spec(ConditionType.AVAILABLE, False, problem))
+    elif status.reason(ConditionType.AVAILABLE) == Reason.SPEC_INVALID:
+        problem = f"the members are not checked. Correct the spec: {message}"
+        invalid.append(because_of_spec(ConditionType.AVAILABLE, ConditionStatus.UNKNOWN, problem))
     before = unchecked(status.conditions, "the spec is invalid")
     kept = [one for one in before if one.type not in {one.type for one in invalid}]
     operation = status.operation

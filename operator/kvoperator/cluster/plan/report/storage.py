@@ -2,9 +2,9 @@
 
 from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.remedies import by_patch
-from kvoperator.model.advice import advise
+from kvoperator.model.advice import Verdict, advise
 from kvoperator.model.causes import is_about_missing_class, is_about_quota
-from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.quantity import quantity_text
 
@@ -14,28 +14,28 @@ _STORAGE_REASONS = frozenset({Reason.FOREIGN_VOLUME, Reason.RETAINED_VOLUME, Rea
 
 
 def storage_ready(context: Context, decision: Decision) -> Condition:
-    observed = context.observed
-    generation = observed.generation
-    kind = ConditionType.STORAGE_READY
+    verdict = _judge(context, decision)
+    return context.condition(ConditionType.STORAGE_READY, verdict.reason is Reason.BOUND, *verdict)
+
+
+def _judge(context: Context, decision: Decision) -> Verdict:
+    observed, workload = context.observed, context.observed.workload
     if decision.reason in _STORAGE_REASONS:
-        return condition(kind, False, decision.reason, decision.message, generation=generation)
-    workload = observed.workload
+        return decision.verdict
     if workload is not None and workload.warning and len(observed.pods) < workload.replicas:
-        message = _with_advice(observed, workload.warning)
-        return condition(kind, False, Reason.REFUSED, message, generation=generation)
+        return Verdict(Reason.REFUSED, _with_advice(observed, workload.warning))
     for claim in context.own_claims:
         if claim.is_terminating:
-            message = f"volume claim {claim.name} is being deleted"
-            return condition(kind, False, Reason.TERMINATING, message, generation=generation)
+            return Verdict(Reason.TERMINATING, f"volume claim {claim.name} is being deleted")
         if claim.phase != "Bound":
             message = f"volume claim {claim.name} is {claim.phase}" + (claim.warning and f": {claim.warning}")
             unbound = Reason.LOST if claim.phase == "Lost" else Reason.PENDING
             reason = Reason.PROVISIONING_FAILED if claim.warning else unbound
-            return condition(kind, False, reason, _with_advice(observed, message), generation=generation)
+            return Verdict(reason, _with_advice(observed, message))
     return _sizes(context)
 
 
-def _sizes(context: Context) -> Condition:
+def _sizes(context: Context) -> Verdict:
     for claim in context.own_claims:
         if (claim.capacity_bytes or claim.requested_bytes) < context.spec.storage_bytes:
             return _growing(context, claim)
@@ -44,9 +44,7 @@ def _sizes(context: Context) -> Condition:
         if claim.requested_bytes > context.spec.storage_bytes:
             message += f"; volumes can't shrink, so {claim.name} keeps {quantity_text(claim.capacity_bytes)}"
             break
-    return condition(
-        ConditionType.STORAGE_READY, True, Reason.BOUND, message, generation=context.observed.generation
-    )
+    return Verdict(Reason.BOUND, message)
 
 
 def _with_advice(observed: Observed, problem: str) -> str:
@@ -65,17 +63,18 @@ def _with_advice(observed: Observed, problem: str) -> str:
     return problem
 
 
-def _growing(context: Context, claim: ObservedClaim) -> Condition:
-    observed, kind = context.observed, ConditionType.STORAGE_READY
+def _growing(context: Context, claim: ObservedClaim) -> Verdict:
     problem = claim.resize_refusal or claim.warning
     if not problem:
-        message = f"volume claim {claim.name} is growing to {context.spec.storage_size}"
-        return condition(kind, False, Reason.RESIZING, message, generation=observed.generation)
+        return Verdict(
+            Reason.RESIZING, f"volume claim {claim.name} is growing to {context.spec.storage_size}"
+        )
     size_bytes = claim.capacity_bytes or claim.requested_bytes
     size = quantity_text(size_bytes)
     patch = {"storage": {"size": size}}
     if (context.spec.config.quota_bytes or 0) > size_bytes:
         patch["config"] = {"quota": size}  # a larger one would make the spec invalid
     problem = f"volume claim {claim.name} can't grow from {size} to {context.spec.storage_size}: {problem}"
-    verdict = advise(Reason.RESIZE_FAILED, problem, by_patch(observed, "To keep the present size", patch))
-    return condition(kind, False, *verdict, generation=observed.generation)
+    return advise(
+        Reason.RESIZE_FAILED, problem, by_patch(context.observed, "To keep the present size", patch)
+    )

@@ -48,8 +48,7 @@ def correction(kind: ChildKind, manifest: Manifest, observed: Observed) -> Apply
     difference = drift(manifest, live)
     if difference is None:
         return None
-    metadata = live.get("metadata")
-    version = metadata.get("resourceVersion") if isinstance(metadata, dict) else None
+    version = live["metadata"].get("resourceVersion")
     return ApplyChild(kind=kind, manifest=manifest, why=f"differs at {difference}", resource_version=version)
 
 

@@ -26,7 +26,7 @@ from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
 from kvoperator.model.actions import CreateSnapshot, DeletePod
 from kvoperator.model.advice import Remedy
-from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
+from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.observed import Observed, ObservedPod
 from kvoperator.model.snapshot import SnapshotPhase
@@ -203,7 +203,7 @@ def upgrade_conditions(context: Context, upgrade: Upgrade | None) -> tuple[Condi
     if upgrade is None:
         return ()
     verdict = _describe(context, upgrade).verdict
-    return (condition(ConditionType.UPGRADED, False, *verdict, generation=context.observed.generation),)
+    return (context.condition(ConditionType.UPGRADED, False, *verdict),)
 
 
 def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:
