@@ -1,5 +1,6 @@
 """The operator uses a Secret, a bucket or an issuer for somebody only if its owner agrees."""
 
+import shlex
 from typing import Any
 
 import pytest
@@ -7,7 +8,7 @@ from kvoperator.base.certificates import CLIENT, SERVER, issue, make_authority
 from kvoperator.clients.kube import LEASES, USERS
 from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
 from kvoperator.model.consent import ConsentPolicy, consent_for_snapshot
-from kvoperator.model.names import ALLOW_SNAPSHOTS
+from kvoperator.model.names import ALLOW_SNAPSHOTS, ALLOW_USERS
 from kvoperator.model.tls import IssuerRef
 from kvoperator.runtime.leader import Leadership
 from kvoperator.runtime.settings import SettingsError, settings_from
@@ -36,6 +37,20 @@ async def test_a_user_copies_only_a_secret_that_names_it(field: str) -> None:
     assert "private" in read_secret(world, "shop").values()
     world.reconciler.tools.consent = ConsentPolicy()
     allow_users(world, "theirs", "mail, shop")
+    await turns(world, 1)
+    assert user_condition(world)["reason"] == "AllGood"
+
+
+async def test_the_advised_command_gives_the_consent_and_keeps_that_of_others() -> None:
+    world = await settled(1, auth={"managed": True})
+    set_secret(world, "theirs", {"password": "private"})
+    allow_users(world, "theirs", "mail")
+    add_user(world, passwordSecretRef={"name": "theirs"})
+    await turns(world, 1)
+    *command, annotation = shlex.split(user_condition(world)["message"].partition("To allow it: ")[2])
+    assert command == ["kubectl", "annotate", "secret", "theirs", "-n", NAMESPACE, "--overwrite"]
+    assert annotation == f"{ALLOW_USERS}=mail,shop"
+    allow_users(world, "theirs", annotation.partition("=")[2])
     await turns(world, 1)
     assert user_condition(world)["reason"] == "AllGood"
 

@@ -5,14 +5,16 @@ from typing import Any
 
 import pytest
 from kvoperator.clients.kube import CLUSTERS, EVENTS, NETWORK_POLICIES, PODS
+from kvoperator.clients.member import MemberReport
 from kvoperator.manifests.metadata import drift
 from kvoperator.manifests.network import allow_list_policy, network_policy
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.spec import parse_cluster_spec
+from kvtest.operator import advice
 from kvtest.operator.apiserver import ApiServer
-from kvtest.operator.world import NAME, NAMESPACE, World
+from kvtest.operator.world import NAME, NAMESPACE, FakeMembers, World
 
 Json = dict[str, Any]
 
@@ -155,6 +157,22 @@ async def test_a_new_cluster_never_opens_a_closed_namespace_and_says_what_to_all
     await run(world, always=CLOSED)
 
 
+@pytest.mark.parametrize("is_founded", [True, False])
+async def test_the_advice_lets_the_operator_into_a_closed_namespace(monkeypatch, is_founded: bool) -> None:
+    original = FakeMembers.observe
+
+    async def observe(self: FakeMembers, endpoints: dict) -> MemberReport:
+        return await original(self, endpoints if "operator" in reach(world)[2379] else {})
+
+    monkeypatch.setattr(FakeMembers, "observe", observe)
+    world = World(0, replicas=1)
+    if is_founded:
+        await world.settle()
+    world.kube.put(NETWORK_POLICIES, policy())
+    await advice.follow_to_outcome(world, *await advice.await_advice(world, "Unreachable"))
+    assert reach(world) == {2379: {"member", "job", "operator"}, 2380: {"member"}, 2381: set()}
+
+
 @pytest.mark.parametrize("is_denied", [True, False])
 async def test_a_list_lets_in_its_entries_and_what_the_cluster_needs(is_denied: bool) -> None:
     world = World(0, spec={"networkPolicy": {"allowedClients": [], "allowedScrapers": []}})
@@ -178,7 +196,7 @@ async def test_a_cluster_of_0_1_0_gets_a_warning_and_loses_no_traffic(keeps_poli
     await run(world, always=OPEN)
     (warning,) = warnings(world)
     assert "even if NetworkPolicy deny denies it" in warning
-    assert warning.endswith(f"{ANNOTATION_RESPECT_POLICIES}=true")
+    assert warning.endswith(f"{ANNOTATION_RESPECT_POLICIES}=true -n {NAMESPACE} --overwrite")
     restore(world, keeps_policy=keeps_policy)
     await run(world, always=OPEN if keeps_policy else None)
     assert (reach(world), reason(world)) == (OPEN, "OpenToAll")

@@ -13,9 +13,10 @@ from kvoperator.clients.kube import (
     STATEFUL_SETS,
     Manifest,
 )
-from kvoperator.model.names import ANNOTATION_BACKUP_NOW, ANNOTATION_BACKUP_OUTLIVES, ANNOTATION_LAST_PROOF
+from kvoperator.model.names import ANNOTATION_BACKUP_NOW, ANNOTATION_LAST_PROOF
 from kvoperator.model.network import policies_for
 from kvoperator.model.status import to_timestamp
+from kvtest.operator import advice
 from kvtest.operator.accounts import set_secret
 from kvtest.operator.archiver import BACKUP, POD, WORKLOAD
 from kvtest.operator.world import NAME, NAMESPACE, World
@@ -150,8 +151,7 @@ async def test_a_claim_counts_only_if_it_outlives_the_namespace() -> None:
     world.change_spec({"backup": {**BACKUP, "autoRestore": True, "target": {"pvc": {"claimName": "disk"}}}})
     await run(world)
     assert (reasons(world)[0], world.status()["writesAtRisk"]) == ("BackupInNamespace", "Unknown")
-    (cluster,), given = world.kube.all(CLUSTERS, NAMESPACE), {ANNOTATION_BACKUP_OUTLIVES: "true"}
-    world.kube.update(CLUSTERS, cluster, lambda one: one["metadata"]["annotations"].update(given))
+    advice.run(world, *advice.remedies(world))
     await run(world, 1)
     assert (reasons(world)[0], world.status()["writesAtRisk"]) == ("AllGood", "<30s")
 

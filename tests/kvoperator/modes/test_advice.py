@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from kvnode.server.cluster import bootstrap
 from kvnode.status import ReasonCode
-from kvoperator.clients.kube import CLAIMS, EVENTS, PODS
+from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, SERVICES
 from kvoperator.clients.member import MemberReport
 from kvoperator.model import names
 from kvtest.members.local_member import local_config
@@ -95,6 +95,47 @@ async def test_all_disks_come_back_blank(backup: dict | None) -> None:
     world.change_spec({"backup": backup})
     await drills.wipe_disks(world)
     assert world.swaps == bool(backup)
+
+
+@pytest.mark.parametrize("backup", [AUTO, None], ids=["autoRestore", "none"])
+@pytest.mark.parametrize("odd", ["unlabelled", "left over", "retained"])
+async def test_an_odd_volume_does_not_hide_that_the_disks_are_blank(odd: str, backup: dict | None) -> None:
+    """Only a person gives up such a volume, so `autoRestore` waits."""
+    world = await Site.founded(1)
+    storage = {"size": "1Gi", "retention": {"whenScaled": "Retain"}}
+    world.change_spec({"replicas": 3 if odd == "unlabelled" else 1, "storage": storage, "backup": backup})
+    await world.settle()
+    if backup:
+        await drills.back_up(world)
+    claim = world.kube.find(CLAIMS, NAMESPACE, "data-demo-0" if odd == "unlabelled" else "data-demo-2")
+    disk = world.disks[uid := claim["metadata"]["uid"]]
+    world.wipe_disks()
+    if odd != "unlabelled":
+        world.disks[uid] = disk
+    if odd != "retained":
+        world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["labels"].pop(names.LABEL_CLUSTER_UID))
+    (remedy,) = await await_advice(world, "VolumesMissing")
+    assert (uid in world.disks, world.swaps) == (True, 0)
+    assert ("No known member uses data-demo-2" in world.condition("Ready")["message"]) == (
+        odd != "unlabelled"
+    )
+    await follow_to_outcome(world, remedy)
+
+
+async def test_a_standby_with_blank_disks_copies_its_source_again() -> None:
+    world = await settled(1, follow=FOLLOW)
+    world.wipe_disks()
+    (remedy,) = await await_advice(world, "VolumesMissing")
+    assert remedy["outcome"] == "CopiesSource"
+    await follow_to_outcome(world, remedy)
+
+
+async def test_only_a_person_deletes_an_object_that_has_the_clusters_name() -> None:
+    world = await settled(1)
+    world.kube.remove(SERVICES, world.kube.find(SERVICES, NAMESPACE, "demo"))
+    metadata = {"name": "demo", "namespace": NAMESPACE}
+    world.kube.put(SERVICES, {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {}})
+    await follow_to_outcome(world, *await await_advice(world, "NameTaken"))
 
 
 async def test_no_recovery_begins_from_a_blank_disk() -> None:

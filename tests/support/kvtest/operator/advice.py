@@ -5,7 +5,16 @@ import shlex
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS
+from kvoperator.clients.kube import (
+    CLAIMS,
+    CLUSTERS,
+    DISRUPTION_BUDGETS,
+    NETWORK_POLICIES,
+    PODS,
+    SERVICE_ACCOUNTS,
+    SERVICES,
+    STATEFUL_SETS,
+)
 from kvoperator.model.advice import Outcome
 from kvtest.operator.accounts import Accounts
 from kvtest.operator.follower import SimulatedFollower
@@ -14,7 +23,16 @@ from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
 __all__ = ["await_advice", "follow_to_outcome", "remedies", "remove_member", "run"]
 
-_KINDS: Final = {"pvc": CLAIMS, "pod": PODS, "kvcluster": CLUSTERS}
+_NAMED: Final = (
+    CLUSTERS,
+    DISRUPTION_BUDGETS,
+    NETWORK_POLICIES,
+    PODS,
+    SERVICE_ACCOUNTS,
+    SERVICES,
+    STATEFUL_SETS,
+)
+_KINDS: Final = {"pvc": CLAIMS, **{one.kind.lower(): one for one in _NAMED}}
 
 
 def remedies(world: World) -> list[dict[str, str]]:

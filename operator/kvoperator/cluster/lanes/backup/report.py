@@ -15,7 +15,9 @@ from kvoperator.cluster.lanes.backup.plan import (
 )
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
+from kvoperator.cluster.plan.remedies import by_annotating
 from kvoperator.manifests.archiver import Archiver
+from kvoperator.model.advice import Verdict, advise
 from kvoperator.model.backup import ARCHIVER_CONTAINER, ARCHIVER_PORT, BackupSpec, archiver_name
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 from kvoperator.model.conditions import (
@@ -44,13 +46,13 @@ _MOVING: Final = frozenset({"latestTime", "latestRevision", "lagSeconds", "atRis
 _SHOWN_GAPS: Final = 10
 
 
-_STATUS: Final = {
+_STATUS: Final[Mapping[str, ConditionStatus]] = {
     Reason.BACKED_UP: ConditionStatus.TRUE,
     Reason.BACKUP_IN_NAMESPACE: ConditionStatus.TRUE,
     Reason.SUSPENDED: ConditionStatus.TRUE,
     Reason.PENDING: ConditionStatus.UNKNOWN,
 }
-_Verdict = tuple[Reason, str]
+_Verdict = tuple[Reason, str] | Verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +75,8 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
     if at_risk_s is not None and not _is_in_namespace(context, backup):
         status["atRiskSeconds"] = bound_s(at_risk_s)
     old = context.observed.status.condition(ConditionType.BACKUP_READY)
-    reason, message = _judge(context, backup, found, status, old)
+    verdict = Verdict(*_judge(context, backup, found, status, old))
+    reason = verdict.reason
     is_due = now_s - from_timestamp(before.get("checkTime")) >= (
         CONFIRM_S if status.get("latestRevision") == before.get("latestRevision") else _REFRESH_S
     )
@@ -84,10 +87,10 @@ def report(context: Context, backup: BackupSpec, found: Found) -> Shown:
         bool(changed if is_due or not is_heard else changed - _MOVING) or status.keys() != before.keys()
     )
     shown = context.condition(
-        ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), reason, message
+        ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), *verdict
     )
     is_kept = not has_news and old is not None and old.reason == reason
-    if is_kept and old is not None and reason is Reason.BACKUP_FAILING:
+    if is_kept and old is not None and reason == Reason.BACKUP_FAILING:
         shown = replace(shown, message=old.message)  # errors have request IDs and durations
     return Shown(before if is_kept else status, shown, _metrics(context, backup, found, status))
 
@@ -200,11 +203,15 @@ def _judge(
 
 def _working(context: Context, backup: BackupSpec, new: ArchiverReport, location: str) -> _Verdict:
     if _is_in_namespace(context, backup):
-        observed = context.observed
-        return Reason.BACKUP_IN_NAMESPACE if backup.restores_itself else Reason.BACKED_UP, (
-            f"backups are in {location}, and may be lost with the namespace. Use a bucket. If the claim's "
-            f"volume outlives the namespace: kubectl annotate kvcluster {observed.name} "
-            f"{ANNOTATION_BACKUP_OUTLIVES}=true -n {observed.namespace}"
+        return advise(
+            Reason.BACKUP_IN_NAMESPACE if backup.restores_itself else Reason.BACKED_UP,
+            f"backups are in {location}, and may be lost with the namespace. Use a bucket",
+            by_annotating(
+                context.observed,
+                "If the claim's volume outlives the namespace",
+                ANNOTATION_BACKUP_OUTLIVES,
+                "true",
+            ),
         )
     runs = ", ".join(f"{first} to {last}" for first, last, _ in new.unproven[-_SHOWN_GAPS:])
     unproven = runs and f"; revisions {runs} are unproven, see status.backup.unproven"

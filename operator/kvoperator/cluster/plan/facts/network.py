@@ -4,13 +4,14 @@ Policies add up: a connection is allowed if any of them allows it. So unless the
 cluster has a policy only while no other policy limits the connections to its members.
 """
 
-import json
 from collections.abc import Iterable
 from dataclasses import replace
 
+from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.network import allow_list_policy, marked, network_policy
 from kvoperator.model import names
+from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import Condition, ConditionType, Reason, condition
 from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import NamespacePolicy
@@ -23,6 +24,7 @@ __all__ = [
     "is_name_taken",
     "network_annotations",
     "network_hint",
+    "network_remedies",
     "peer_port_problem",
     "policies_respected",
     "wanted_policy",
@@ -104,6 +106,16 @@ def network_hint(spec: ClusterSpec, observed: Observed) -> str:
     return f". {limiting} may block connections: see the condition {ConditionType.POLICIES_RESPECTED}"
 
 
+def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...]:
+    """For members that run, if none answers and the namespace's policies may keep the operator out."""
+    has_other_cause = observed.statuses or observed.unresolved or observed.lacks_secret
+    is_limited = any(one.limits_ingress for one in observed.policies)
+    if has_other_cause or not is_limited or is_name_taken(observed) or wanted_policy(spec, observed):
+        return ()
+    patch = {"networkPolicy": {"enabled": True, "allowedClients": []}}
+    return (by_patch(observed, "To let in the members, the operator and its Jobs", patch),)
+
+
 def policies_respected(spec: ClusterSpec, observed: Observed) -> Condition:
     """Whether the cluster's policy allows only what the user or the namespace's policies allow."""
     is_open = _keeps_open_policy(spec, observed)
@@ -134,15 +146,13 @@ def policies_respected(spec: ClusterSpec, observed: Observed) -> Condition:
 
 
 def _how_to_close(observed: Observed, limiting: str) -> str:
-    patch = json.dumps({"spec": {"networkPolicy": {"allowedClients": [{"podSelector": {}}]}}})
-    cluster = f"kvcluster {observed.name} -n {observed.namespace}"
+    patch: Manifest = {"networkPolicy": {"allowedClients": [{"podSelector": {}}]}}
+    listing = by_patch(observed, "List the clients, for example all pods of the namespace", patch)
+    purpose = "Or let the namespace's policies decide, once they allow the members and the operator"
     return (
         f"NetworkPolicy {names.headless_name(observed.name)} lets anyone connect to the members, even if "
-        f"{limiting or 'another policy'} denies it. List the clients, for example all pods of the namespace: "
-        f"kubectl patch {cluster} --type=merge -p '{patch}'. Prometheus then needs an entry in "
-        "allowedScrapers. Or let the namespace's policies decide, once "
-        f"they allow the members and the operator: kubectl annotate {cluster} "
-        f"{ANNOTATION_RESPECT_POLICIES}=true"
+        f"{limiting or 'another policy'} denies it. {listing}. Prometheus then needs an entry in "
+        f"allowedScrapers. {by_annotating(observed, purpose, ANNOTATION_RESPECT_POLICIES, 'true')}"
     )
 
 

@@ -114,11 +114,12 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
         if is_users and wanted_policy(context.spec, observed) is None:
             continue
         if not is_owned_by(live, observed.uid) and not _has_lost_owner(live, observed.name):
-            return wait(
-                f"{kind} {live['metadata']['name']} exists, and this KVCluster doesn't own it: delete it, or "
-                "give the cluster another name",
-                reason=Reason.NAME_TAKEN,
+            what, name = "Service" if kind.endswith("Service") else kind, live["metadata"]["name"]
+            problem = (
+                f"{what} {name} exists, and this KVCluster doesn't own it. Give the cluster another name"
             )
+            remedy = by_deleting(observed, "Or, if nothing needs that object", f"{what.lower()}/{name}")
+            return wait(problem, remedy, reason=Reason.NAME_TAKEN)
     return None
 
 

@@ -3,19 +3,21 @@
 Unlike other requests, this annotation is never removed, because GitOps might put it back.
 """
 
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
 from kvoperator.cluster.plan.facts.faults import has_reported_no_data
 from kvoperator.cluster.plan.facts.mode import Mode
-from kvoperator.cluster.plan.remedies import by_patch, by_recreating, fresh_start
+from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_recreating, fresh_start
 from kvoperator.manifests.images import is_first_version, max_revision, node_image
 from kvoperator.manifests.metadata import short_hash
-from kvoperator.model.advice import Outcome
+from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.names import ANNOTATION_RESTORE
-from kvoperator.model.observed import Observed, ObservedClaim, hex_id
+from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, hex_id
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import Failure, Phase, RestoreRequest, before_archive, in_gap, parse_request
 from kvoperator.model.status import from_timestamp
@@ -96,32 +98,67 @@ def has_lost_volumes(context: Context) -> bool:
         return False  # it would take writes while its source does too
     if last is not None and last.phase is Phase.FAILED and last.result.get("code") == Failure.HAS_DATA:
         return False
-    return _seems_empty(context)
+    return context.own_claims == observed.claims and _seems_empty(context, observed.claims)
 
 
 def report_lost_volumes(context: Context) -> Decision | None:
     """Advise a deletion only if the members report empty volumes: claims that lost their marks look new."""
     spec, observed = context.spec, context.observed
-    if not _seems_empty(context):
+    used = [claim for claim in observed.claims if not _is_left_over(context, claim)]
+    if not _seems_empty(context, used):
         return None
+    is_proven = all(_is_empty(context, claim) for claim in used)
     if is_following(spec.follow, observed.status):
-        message = (
-            "this standby has lost all its volumes. It isn't restored, because its source may still take "
-            "writes. Create a KVCluster with another name and spec.follow. If the source is gone or out of "
-            "date, give it spec.bootstrap.restore with a backup instead. Then delete this one"
-        )
-        return wait(message, reason=Reason.VOLUMES_MISSING)
-    if not all(_is_empty(context, claim) for claim in observed.claims):
-        return None
-    problem = "all volumes are empty, so there is no member to recover from"
-    if spec.backup is not None and not spec.backup.restores_itself:
-        unset = {name: None for name, used in (("bootstrap", spec.restore), ("follow", spec.follow)) if used}
-        patch = {"backup": {"autoRestore": True}, **unset}
-        remedy = by_patch(observed, "To restore the newest backup", patch, Outcome.RESTORES_BACKUP)
+        return _advise_standby(context, is_proven=is_proven and len(used) == len(observed.claims))
+    return _advise_new_start(context, used) if is_proven else None
+
+
+def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decision:
+    spec, observed = context.spec, context.observed
+    problem = "the members' volumes are empty, so there is no member to recover from"
+    if others := ", ".join(claim.name for claim in observed.claims if claim not in used):
+        problem += f". No known member uses {others}. The following deletes any data that is left there"
+    in_the_way = [claim for claim in observed.claims if claim not in used or claim not in context.own_claims]
+    if spec.backup is not None and (in_the_way or not spec.backup.restores_itself):
+        remedy = _by_restoring(context, in_the_way)
     else:
         problem += ". If you have a snapshot, restore it into a new cluster"
         remedy = by_recreating(observed, *fresh_start(spec))
     return wait(problem, remedy, reason=Reason.VOLUMES_MISSING)
+
+
+def _by_restoring(context: Context, others: Sequence[ObservedClaim]) -> Remedy:
+    """`autoRestore` begins only once all volumes are the cluster's own, and empty."""
+    spec, observed = context.spec, context.observed
+    unset = {name: None for name, used in (("bootstrap", spec.restore), ("follow", spec.follow)) if used}
+    patch = {"backup": {"autoRestore": True}, **unset}
+    remedy = by_patch(observed, "To restore the newest backup", patch, Outcome.RESTORES_BACKUP)
+    if not others:
+        return remedy
+    pods = (f"pod/{pod.name}" for claim in others if (pod := observed.pod(claim.ordinal)))
+    deletion = by_deleting(observed, "", " ".join([*(f"pvc/{claim.name}" for claim in others), *pods]))
+    return replace(remedy, command=f"{deletion.command} && {remedy.command}")
+
+
+def _advise_standby(context: Context, *, is_proven: bool) -> Decision:
+    follow = context.spec.follow
+    problem = (
+        "this standby has lost all its volumes. It isn't restored, because its source may still take "
+        "writes. Create a KVCluster with another name and spec.follow. If the source is gone or out of "
+        "date, give it spec.bootstrap.restore with a backup instead. Then delete this one"
+    )
+    if not is_proven or follow is None or follow.promote is not None:
+        return wait(problem, reason=Reason.VOLUMES_MISSING)
+    again = by_recreating(context.observed, "Or, to copy the source under this name", Outcome.COPIES_SOURCE)
+    return wait(problem, again, reason=Reason.VOLUMES_MISSING)
+
+
+def _is_left_over(context: Context, claim: ObservedClaim) -> bool:
+    """Whether the volume is a removed member's, or lacks the cluster's label and so never gets a pod."""
+    pod, workload = context.observed.pod(claim.ordinal), context.observed.workload
+    if pod is not None:
+        return not pod.is_running and pod.last_exit is not None and pod.last_exit.code == ExitCode.REMOVED
+    return claim not in context.own_claims and workload is not None and claim.ordinal >= workload.replicas
 
 
 def _is_empty(context: Context, claim: ObservedClaim) -> bool:
@@ -129,16 +166,16 @@ def _is_empty(context: Context, claim: ObservedClaim) -> bool:
     return has_reported_no_data(context.observed.pod(claim.ordinal), context.now_s - context.unavailable_s)
 
 
-def _seems_empty(context: Context) -> bool:
+def _seems_empty(context: Context, claims: Sequence[ObservedClaim]) -> bool:
     """Whether each volume is new, or has been found empty by its member."""
     observed = context.observed
+    new = [claim for claim in context.own_claims if claim.member_id is None]
     return (
         context.unavailable_s >= START_S
         and not observed.statuses
-        and observed.claim(0) is not None
-        and context.own_claims == observed.claims
+        and observed.claim(0) in claims
         and not any(claim.is_terminating for claim in observed.claims)
-        and all(claim.member_id is None or _is_empty(context, claim) for claim in observed.claims)
+        and all(claim in new or _is_empty(context, claim) for claim in claims)
         # A backup tool may be filling the volumes.
         and not any(
             pod.is_ready or (pod.phase == "Pending" and pod.has_added_init_containers)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from kvoperator.cluster.plan.decision import START_S, Context, Decision
 from kvoperator.cluster.plan.facts.access import is_service_closed
 from kvoperator.cluster.plan.facts.mode import Mode, pod_to_keep
-from kvoperator.cluster.plan.facts.network import network_hint
+from kvoperator.cluster.plan.facts.network import network_hint, network_remedies
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.modes.founding import is_founder_silent
 from kvoperator.cluster.plan.modes.hibernated import ASLEEP
@@ -125,6 +125,8 @@ def _available(context: Context, decision: Decision) -> Judged:
         is_early = observed.unresolved and not is_founder_silent(context)
         hint = "" if is_early else network_hint(context.spec, observed)
         message = f"the cluster is being created: {decision.message}{hint}"
+        if is_founder_silent(context) and not decision.remedies:
+            return False, advise(Reason.BOOTSTRAPPING, message, *network_remedies(context.spec, observed))
         return False, Verdict(Reason.BOOTSTRAPPING, message, decision.remedies)
     if view.membership is not None:
         healthy = len(view.healthy_ids.intersection(view.voter_ids))
@@ -145,10 +147,9 @@ def _without_quorum(context: Context) -> Judged:
     if known and running < needed:
         return False, lost_quorum(context, Reason.QUORUM_LOST, f"{count}; {needed} are needed{causes}")
     problem, hint = f"{count}, but no quorum of them answers{causes}", network_hint(context.spec, observed)
-    if observed.member_problem:
-        return ConditionStatus.UNKNOWN, Verdict(
-            Reason.UNREACHABLE, f"{problem}: {observed.member_problem}{hint}"
-        )
+    if (opening := network_remedies(context.spec, observed)) or observed.member_problem:
+        problem += observed.member_problem and f": {observed.member_problem}"
+        return ConditionStatus.UNKNOWN, advise(Reason.UNREACHABLE, problem + hint, *opening)
     return ConditionStatus.UNKNOWN, lost_quorum(context, Reason.UNREACHABLE, problem + hint)
 
 
