@@ -5,13 +5,11 @@ member list. An action whose effect is already there succeeds.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import assert_never
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SNAPSHOTS, KubeApi, Manifest, resource_of
-from kvoperator.clients.member import MemberApi
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.errors import KubeConflictError, KubeNotFoundError
@@ -24,6 +22,7 @@ from kvoperator.model.actions import (
     DeleteClaim,
     DeleteObject,
     DeletePod,
+    KubeAction,
     MembershipChange,
     MoveLeader,
     PatchClaim,
@@ -34,31 +33,17 @@ from kvoperator.model.actions import (
     ScaleWorkload,
     UpdateMember,
 )
-from kvoperator.model.names import client_url, pod_name
+from kvoperator.model.names import client_url
+from kvoperator.model.observed import Observed
 
-__all__ = ["Target", "act", "act_on_cluster", "healthy_endpoints"]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Target:
-    """The cluster that an action changes."""
-
-    name: str
-    namespace: str
-    uid: str
-    endpoints: tuple[str, ...]
-    """Client URLs of healthy voters. Membership changes are sent to them."""
+__all__ = ["act", "act_on_cluster", "healthy_endpoints"]
 
 
 async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
     """`act` on the cluster for which the action was planned."""
-    observed = context.observed
-    # All other actions must work without the members' Secrets too.
-    needs_members = isinstance(action, MembershipChange)
-    members = await tools.connect(observed.namespace, context.spec) if needs_members else None
-    endpoints = healthy_endpoints(context)
-    target = Target(name=observed.name, namespace=observed.namespace, uid=observed.uid, endpoints=endpoints)
-    events = await act(action, target, tools.cache, members)
+    if isinstance(action, MembershipChange):  # all other actions must work without the members' Secrets too
+        return [await _change_membership(action, context, tools)]
+    events = await act(action, context.observed, tools.cache)
     # The Event Bootstrapping stands for all objects of a new cluster.
     return [] if context.mode is Mode.FOUNDING and isinstance(action, ApplyChild) else events
 
@@ -73,12 +58,11 @@ def healthy_endpoints(context: Context) -> tuple[str, ...]:
     )
 
 
-async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi | None) -> Sequence[Event]:
+async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[Event]:
     """Carry out the action; return the Events to post.
 
     Raises:
         KubeError: the API server did not carry it out.
-        MemberError: the members did not carry it out; MemberNotReadyError means "ask again".
     """
     namespace = target.namespace
     match action:
@@ -145,14 +129,11 @@ async def act(action: Action, target: Target, kube: KubeApi, members: MemberApi 
                     )
                 ]
             return [Event(reason="RequestAccepted", message=f"{action.name}={action.value} is accepted")]
-        case AddLearner() | PromoteMember() | RemoveMember() | UpdateMember() | MoveLeader():
-            assert members is not None
-            return [await _change_membership(action, target, members)]
         case _:
             assert_never(action)
 
 
-async def _patch_pod(action: PatchPod, target: Target, kube: KubeApi) -> None:
+async def _patch_pod(action: PatchPod, target: Observed, kube: KubeApi) -> None:
     metadata: Manifest = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
     version = None
     if action.is_held is not None and (pod := await kube.get(PODS, target.namespace, action.name)):
@@ -167,41 +148,44 @@ async def _patch_pod(action: PatchPod, target: Target, kube: KubeApi) -> None:
     await kube.patch(PODS, target.namespace, action.name, patch, uid=action.uid, resource_version=version)
 
 
-async def _change_membership(action: MembershipChange, target: Target, members: MemberApi) -> Event:
+async def _change_membership(action: MembershipChange, context: Context, tools: Tools) -> Event:
+    """Raises MemberError if the members did not carry it out. MemberNotReadyError means "ask again"."""
+    members = await tools.connect(context.observed.namespace, context.spec)
+    endpoints = healthy_endpoints(context)
     match action:
         case AddLearner():
-            member_id = await members.add_learner(target.endpoints, action.peer_url)
-            name = pod_name(target.name, action.ordinal)
+            member_id = await members.add_learner(endpoints, action.peer_url)
+            name = context.pod_name(action.ordinal)
             return Event(reason="MemberAdded", message=f"added {name} ({member_id:x}) as a learner")
         case PromoteMember():
-            await members.promote(target.endpoints, action.member_id)
+            await members.promote(endpoints, action.member_id)
             return Event(
                 reason="MemberPromoted",
                 message=f"promoted {action.pod_name} ({action.member_id:x}) to voter",
             )
         case RemoveMember():
-            await members.remove(target.endpoints, action.member_id)
+            await members.remove(endpoints, action.member_id)
             return Event(
                 reason="MemberRemoved",
                 message=f"removed {action.pod_name} ({action.member_id:x}): {action.why}",
                 is_warning=not action.is_wanted,
             )
         case UpdateMember():
-            await members.update(target.endpoints, action.member_id, action.peer_url)
+            await members.update(endpoints, action.member_id, action.peer_url)
             return Event(
                 reason="PeerURLCorrected",
                 message=f"changed the peer URL of {action.pod_name} ({action.member_id:x}) from "
                 f"{', '.join(action.before)} to {action.peer_url}, its pod's address",
             )
         case MoveLeader():
-            await members.move_leader(target.endpoints, action.target_id)
+            await members.move_leader(endpoints, action.target_id)
             return Event(
                 reason="LeaderMoved",
                 message=f"moved leadership from {action.from_name} to {action.target_name}: {action.why}",
             )
 
 
-async def _consume(action: ConsumeAnnotation, target: Target, kube: KubeApi) -> None:
+async def _consume(action: ConsumeAnnotation, target: Observed, kube: KubeApi) -> None:
     """Remove the annotation, unless the user has changed it in the meantime."""
     live = await kube.get(CLUSTERS, target.namespace, target.name)
     if live is None or live["metadata"]["uid"] != target.uid:

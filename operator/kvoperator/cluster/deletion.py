@@ -6,7 +6,7 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
-from kvoperator.cluster.act import Target, act
+from kvoperator.cluster.act import act
 from kvoperator.cluster.execute import RETRY_CONFLICT_S, RETRY_UNAVAILABLE_S, key_of
 from kvoperator.cluster.memory import Memory
 from kvoperator.cluster.metadata import finalizers_of, patch_metadata
@@ -56,9 +56,8 @@ async def continue_deletion(tools: Tools, cluster: Manifest, memory: Memory) -> 
         await patch_metadata(tools, cluster, needs_finalizer=False)
         return RETRY_CONFLICT_S
     await tools.guard.confirm()
-    target = Target(name=observed.name, namespace=observed.namespace, uid=observed.uid, endpoints=())
     try:
-        for event in await act(action, target, tools.cache, None):
+        for event in await act(action, observed, tools.cache):
             await tools.events.post(cluster, event)
     except KubeError as error:
         logger.warning(

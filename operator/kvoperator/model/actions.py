@@ -20,6 +20,7 @@ __all__ = [
     "DeleteClaim",
     "DeleteObject",
     "DeletePod",
+    "KubeAction",
     "MembershipChange",
     "MoveLeader",
     "PatchClaim",
@@ -177,7 +178,7 @@ object was replaced."""
 MembershipChange = AddLearner | PromoteMember | RemoveMember | UpdateMember | MoveLeader
 """What the members carry out. The API server does everything else."""
 
-Action = (
+KubeAction = (
     ApplyChild
     | ScaleWorkload
     | DeleteObject
@@ -188,8 +189,9 @@ Action = (
     | ResizeClaim
     | ConsumeAnnotation
     | CreateSnapshot
-    | MembershipChange
 )
+
+Action = KubeAction | MembershipChange
 
 
 def needs_second_look(action: Action) -> bool:

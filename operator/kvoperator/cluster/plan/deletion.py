@@ -7,14 +7,14 @@ step needs an answer from a member, so a cluster that is down can be deleted too
 from collections.abc import Collection
 
 from kvoperator.cluster.plan.steps.volumes import deletion_of
-from kvoperator.model.actions import Action, DeleteObject, DeletePod
+from kvoperator.model.actions import DeleteObject, DeletePod, KubeAction
 from kvoperator.model.observed import Observed, ObservedPod
 from kvoperator.model.spec import ClusterSpec, Retention
 
 __all__ = ["plan_deletion"]
 
 
-def plan_deletion(spec: ClusterSpec | None, observed: Observed) -> Action | None:
+def plan_deletion(spec: ClusterSpec | None, observed: Observed) -> KubeAction | None:
     """The next object to delete, or None when the finalizer can be removed.
 
     Volumes are kept if the spec can't be read. The StatefulSet is deleted first because it would recreate the
