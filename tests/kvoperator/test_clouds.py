@@ -1,27 +1,16 @@
-"""What clouds do differently: no default storage class, proxies, and Istio."""
+"""What clouds do differently: proxies and Istio."""
 
 import asyncio
 import os
 import sys
 
 import pytest
-from kvoperator.clients.kube import EVENTS
-from kvoperator.clients.warning_events import latest_warnings
 from kvoperator.manifests.agent import storage_of
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.spec import parse_cluster_spec
 from kvtest.buckets import use_dummy_credentials
 from kvtest.operator.archiver import BACKUP
-from kvtest.operator.fake_kube import FakeKube
 from kvtest.ports import free_port
-
-
-async def test_of_the_normal_events_only_a_failed_binding_is_a_cause():
-    kube = FakeKube(lambda: 0)
-    for reason in ("FailedBinding", "WaitForFirstConsumer"):
-        event = {"type": "Normal", "reason": reason, "message": "text", "involvedObject": {"uid": reason}}
-        kube.put(EVENTS, {"metadata": {"name": reason, "namespace": "apps"}, **event})
-    assert await latest_warnings(kube, "apps") == {"FailedBinding": "text"}
 
 
 def test_the_archivers_policy_admits_the_ambient_tunnel_and_probes():

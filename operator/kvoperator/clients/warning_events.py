@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from kvoperator.clients.kube import EVENTS, KubeReader
 from kvoperator.errors import KubeError
-from kvoperator.model.causes import pod_cause_in
+from kvoperator.model.causes import NO_CLASS, pod_cause_in
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod
 from kvoperator.model.spec import ClusterSpec
 from kvoperator.model.status import from_timestamp
@@ -52,7 +52,7 @@ class WarningReader:
             workload=replace(workload, warning=known.get(workload.uid, "")),
             pods=tuple(_with_warning(pod, known.get(pod.uid, "")[:256]) for pod in observed.pods),
             claims=tuple(
-                replace(claim, warning=known.get(claim.uid, claim.warning)) for claim in observed.claims
+                replace(claim, warning=known.get(claim.uid, _own_warning(claim))) for claim in observed.claims
             ),
         )
 
@@ -60,6 +60,11 @@ class WarningReader:
 def _is_unfinished(claim: ObservedClaim, spec: ClusterSpec) -> bool:
     """Whether the volume is missing, or still has to grow."""
     return claim.phase == "Pending" or 0 < claim.capacity_bytes < spec.storage_bytes
+
+
+def _own_warning(claim: ObservedClaim) -> str:
+    """Kubernetes gives no warning for a claim that waits without a storage class."""
+    return NO_CLASS if claim.phase == "Pending" and not claim.storage_class else claim.warning
 
 
 def _with_warning(pod: ObservedPod, warning: str) -> ObservedPod:
@@ -77,8 +82,7 @@ async def latest_warnings(kube: KubeReader, namespace: str, since_s: float = 0.0
     warnings = [
         one
         for one in events
-        # That a claim has no storage class is only a Normal Event.
-        if (one.get("type") == "Warning" or one.get("reason") == "FailedBinding")
+        if one.get("type") == "Warning"
         # A pod's status says the first too, and no longer than it is true. The second stops nothing: Kyverno
         # only reports it.
         and one.get("reason") not in ("FailedScheduling", "PolicyViolation")

@@ -5,9 +5,9 @@ from typing import Final
 
 from kvoperator.model.conditions import Reason
 
-__all__ = ["is_about_missing_class", "is_about_quota", "pod_cause_in"]
+__all__ = ["NO_CLASS", "is_about_missing_class", "is_about_quota", "pod_cause_in"]
 
-
+NO_CLASS: Final = "no storage class is set, and no existing volume fits"
 _POD_TEXTS: Final = {
     Reason.IMAGE_PULL_FAILED: "ErrImage|ImagePull|InvalidImageName",
     Reason.CONTAINER_FAILED: "(Create|Run)Container(Config)?Error",
@@ -27,4 +27,4 @@ def is_about_quota(warning: str) -> bool:
 
 
 def is_about_missing_class(warning: str) -> bool:
-    return re.search(r'storageclass\S* "[^"]*" not found|no storage class is set', warning) is not None
+    return warning == NO_CLASS or re.search(r'storageclass\S* "[^"]*" not found', warning) is not None

@@ -724,10 +724,9 @@ class World:
             return
         storage_class = claim["spec"].get("storageClassName")
         if storage_class in self.missing_classes:
-            message = f'storageclass.storage.k8s.io "{storage_class}" not found'
-            if storage_class is None:
-                message = "no persistent volumes available for this claim and no storage class is set"
-            self._warn(claim, "ProvisioningFailed", message)
+            if storage_class is not None:  # otherwise there is only a Normal Event
+                message = f'storageclass.storage.k8s.io "{storage_class}" not found'
+                self._warn(claim, "ProvisioningFailed", message)
         elif parse_quantity(wanted) > self.max_bytes:
             self._warn(claim, "VolumeResizeFailed", f"{wanted} is more than the disk array has")
         else:
