@@ -402,6 +402,14 @@ def test_an_old_volume_is_deleted_before_a_new_member_joins_on_it() -> None:
     assert decide(spec, going).action is None
 
 
+def test_no_volume_is_deleted_while_only_one_of_three_voters_is_healthy() -> None:
+    spec = make_spec()
+    observed = with_claim(settled(spec), claim(3))
+    assert isinstance(decide(spec, observed).action, DeleteClaim)
+    behind = {0: status(0), 1: status(1, is_linearizable=False)}
+    assert decide(spec, replace(observed, statuses=behind)).action is None
+
+
 def test_a_retained_volume_is_never_deleted_and_blocks_scaling_out() -> None:
     spec = make_spec(3, storage={"size": "1Gi", "retention": {"whenScaled": "Retain"}})
     planned = decide(spec, with_claim(settled(spec, ordinals=(0, 1), replicas=2), claim(2)))
@@ -979,6 +987,7 @@ def test_no_plan_ever_breaks_the_quorum(case: tuple[ClusterSpec, Observed]) -> N
     if isinstance(action, AddLearner):
         assert not membership.learners
     if isinstance(action, DeleteClaim):
+        assert len(voters & answering) >= len(voters) // 2 + 1
         ordinal = names.ordinal_of(NAME, action.name)
         assert ordinal is not None
         started = {one.id for one in membership.members if one.has_started}

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.mode import Mode
+from kvoperator.cluster.plan.facts.quorum import has_quorum
 from kvoperator.cluster.plan.remedies import by_deleting
 from kvoperator.model.actions import DeleteClaim
 from kvoperator.model.conditions import Reason
@@ -38,6 +39,9 @@ def delete_volume(context: Context, claim: ObservedClaim, why: str, reason: Reas
         problem = f"volume claim {claim.name} is in the way, and is not marked as this cluster's"
         remedy = by_deleting(observed, "If its data is not needed", f"pvc {claim.name}")
         return wait(problem, remedy, reason=Reason.FOREIGN_VOLUME)
+    # The other modes delete volumes only while their one survivor serves.
+    if context.mode is Mode.SERVING and not has_quorum(context.view.voter_ids, context.view.healthy_ids):
+        return wait(f"volume claim {claim.name} is kept until most voters are healthy", reason=reason)
     return act(deletion_of(claim, why), f"deleting volume claim {claim.name}", reason=reason)
 
 

@@ -7,7 +7,7 @@ from kvoperator.cluster.plan.decision import START_S, Context, Decision, act, co
 from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import initial_replicas
-from kvoperator.cluster.plan.facts.quorum import can_add_learner, can_promote, can_remove
+from kvoperator.cluster.plan.facts.quorum import can_promote, can_remove, has_quorum
 from kvoperator.cluster.plan.facts.view import Health
 from kvoperator.cluster.plan.modes.serving.repair import discard_volume, faults, move_leader_off
 from kvoperator.cluster.plan.remedies import by_deleting
@@ -95,7 +95,7 @@ def start_pods_ahead(context: Context) -> Decision | None:
     if (
         workload is None
         or foreign_member_problem(context)
-        or not can_add_learner(view.voter_ids, view.healthy_ids)
+        or not has_quorum(view.voter_ids, view.healthy_ids)
     ):
         return None
     count = workload.replicas
@@ -315,7 +315,7 @@ def grow(context: Context) -> Decision | None:
     problem = foreign_member_problem(context)
     if problem is not None:
         return problem
-    if not can_add_learner(view.voter_ids, view.healthy_ids):
+    if not has_quorum(view.voter_ids, view.healthy_ids):
         return wait(f"{name} can't be added: too few voters are healthy", reason=Reason.SCALING_OUT)
     if ordinal >= workload.replicas or _is_new(context, ordinal):
         operation = continue_operation(context, OperationType.SCALE_OUT, ordinal, Step.ADD_LEARNER)
