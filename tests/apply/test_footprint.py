@@ -5,6 +5,8 @@ import tracemalloc
 
 import pytest
 from kvnode.apply.footprint import estimate_bytes, footprint_of
+from kvnode.mvcc.key_index import KeyIndex
+from kvnode.mvcc.revision import pack
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.members.state_machine import StateMachine
 
@@ -66,6 +68,16 @@ def test_a_compaction_at_the_deletion_frees_everything(name):
     assert len(list(machine.applier.store.changes_since(machine.revision))) == COUNT
     machine.reopen()
     assert sum(footprint_of(machine.applier)) == 0
+
+
+def test_flips_of_long_keys_take_little_memory_and_count_right():
+    index = KeyIndex()
+    for main in range(1, 5001):
+        index.put(b"%03000d" % main, main, pack(main, 0))
+    flips, complete_since = index.flips
+    assert sum(len(key) for _, key, _ in flips) <= 2 * 2**20
+    assert index.known_count_at(b"0", None, complete_since) == complete_since
+    assert index.known_count_at(b"0", None, complete_since - 1) is None
 
 
 def test_revoked_leases_do_not_wait_in_memory_for_their_expiry():

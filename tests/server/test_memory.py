@@ -1,6 +1,7 @@
 """The accounts of the memory budget."""
 
 import pytest
+from kvnode.server import memory
 from kvnode.server.memory import MemoryBudget, MemoryBudgetError
 from kvnode.server.memory_limit import used_bytes
 
@@ -46,3 +47,13 @@ def test_transactions_may_return_less_while_the_process_is_nearly_full() -> None
     budget = MemoryBudget(used_bytes())
     budget.answers.add(budget.answers.reserve_bytes + 1)
     assert budget.txn_bytes() == pytest.approx(budget.limit_bytes / 256, abs=1)
+
+
+def test_freed_memory_is_returned_near_the_limit_whenever_the_process_has_grown(monkeypatch) -> None:
+    budget, trimmed_at = MemoryBudget(100 * 2**20), []
+    monkeypatch.setattr(memory, "_TRIM_S", float("inf"))
+    monkeypatch.setattr(memory, "used_bytes", lambda: mib * 2**20)
+    monkeypatch.setattr(memory, "return_freed_memory", lambda: trimmed_at.append(mib))
+    for mib in range(70, 100):  # noqa: B007
+        budget.trim()
+    assert trimmed_at == [86, 91, 96]

@@ -97,6 +97,8 @@ class Scheduler:
         #: The CPU time of all upkeep so far, and who pays for the coroutine that is running; see ``charged``.
         self.upkeep_us = 0
         self._pay: Callable[[int], None] | None = None
+        #: Called before each turn of long work.
+        self.on_turn: Callable[[], object] = lambda: None
 
     def start(
         self,
@@ -202,6 +204,7 @@ class Scheduler:
         self._promised_s = 0.0
         until_s = now_s + self._budget_s
         try:
+            self.on_turn()
             while now_s < until_s and (waiting := [each for each, queue in self._queues.items() if queue]):
                 priority = min(waiting, key=self._used_s.__getitem__)
                 self._last_used_s, begun_s = self._used_s[priority], now_s

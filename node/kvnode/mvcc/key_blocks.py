@@ -372,7 +372,7 @@ def _pack(records: list[bytes]) -> bytes:
         offsets.append(offset)
         offset += len(record)
     size = len(records)
-    return b"%b%b%b" % (_SIZES[size], struct.pack(f"<{size}I", *offsets), b"".join(records))
+    return b"".join((_SIZES[size], struct.pack(f"<{size}I", *offsets), *records))
 
 
 def _without(block: bytes, position: int, count: int) -> bytes:
@@ -384,7 +384,7 @@ def _without(block: bytes, position: int, count: int) -> bytes:
     offsets: list[int] = list(struct.unpack_from(f"<{size}I", block, 1))
     gone = offsets.pop(position)
     moved = struct.pack(f"<{size - 1}I", *[each if each < gone else each - length for each in offsets])
-    return b"%b%b%b%b" % (_SIZES[size - 1], moved, block[1 + 4 * size : at], block[at + length :])
+    return b"".join((_SIZES[size - 1], moved, block[1 + 4 * size : at], block[at + length :]))
 
 
 def _records(block: bytes, low: int, high: int) -> list[bytes]:

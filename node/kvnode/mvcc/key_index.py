@@ -61,6 +61,8 @@ _HAS_HISTORY: Final[Facts] = (0, 0, 0)
 FLIPS_KEPT: Final = 16_384
 #: A flip has at most this many bytes of its key.  Flips outlive their keys, and no quota counts them.
 FLIP_KEY_BYTES: Final = 1024
+#: Fewer flips are kept while their keys would take more than this.
+_FLIPS_BYTES: Final = 2 * 2**20
 #: Longer keys count in ``long_key_bytes``.
 LONG_KEY_BYTES: Final = 4096
 #: Looking at a key takes as long as copying this many bytes.
@@ -487,12 +489,15 @@ class KeyIndex:
                 sizes = [len(key) for key, _ in items_of(block, 0, block[0])]
                 self.long_key_bytes += sum([size for size in sizes if size > LONG_KEY_BYTES])
         self._flips.clear()
+        self._flips_complete_since = flips_complete_since
         for main, key, step in flips:
             self._record_flip(main, key, step)
-        self._flips_complete_since = flips_complete_since
 
     def _record_flip(self, main: int, key: bytes, step: int) -> None:
-        self._flips.append((main, key[:FLIP_KEY_BYTES], step))
+        flips, size_bytes = self._flips, min(len(key), FLIP_KEY_BYTES)
+        flips.append((main, key[:size_bytes], step))
+        while len(flips) * size_bytes > _FLIPS_BYTES:
+            self._flips_complete_since = max(self._flips_complete_since, flips.popleft()[0])
 
     def _keep(self, key: bytes, entry: History) -> None:
         """Give a history to a key that has none."""

@@ -54,7 +54,7 @@ _CACHED_BYTES: Final = 150
 
 #: Once ``batch_bytes`` exceeds the first number, a transaction with more changes than the second writes its
 #: tombstones ahead of the batch; see ``storage.seal``.  Not ``Final``, so that tests can delete few keys.
-AHEAD_BYTES = 4 * 2**20
+AHEAD_BYTES = 2 * 2**20
 AHEAD_CHANGES = 16
 
 #: Save the index when the records since the last save are larger than both this limit and the saved index.

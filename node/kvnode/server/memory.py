@@ -32,7 +32,7 @@ _RESERVE: Final = 1 / 32
 _FULL: Final = 0.85
 #: The process is measured again after this many bytes were charged.  A measurement takes 30 us.
 _MEASURE_BYTES: Final = 4 * _MIB
-#: Returning freed memory to the kernel takes milliseconds, so it happens at most once in this time.
+#: Returning freed memory to the kernel takes milliseconds, so it waits this long unless the process grows.
 _TRIM_S: Final = 1.0
 
 
@@ -126,7 +126,7 @@ class MemoryBudget:
         self.cache_bytes = min(32 * _MIB, self.limit_bytes // 32)
         #: For each of the two generations of the store's cache.
         self.records_bytes = self.limit_bytes // 48
-        self._unmeasured_bytes = 0
+        self._unmeasured_bytes = self._trimmed_bytes = 0
         self._trimmed_s = -_TRIM_S
 
     @property
@@ -162,8 +162,13 @@ class MemoryBudget:
     def process_bytes(self, expected_bytes: float) -> int:
         """Return what the process uses.  If that is more than expected, first return freed memory."""
         size_bytes = used_bytes()
-        if size_bytes <= expected_bytes or time.monotonic() - self._trimmed_s < _TRIM_S:
+        has_grown = size_bytes > self._trimmed_bytes + _MEASURE_BYTES
+        if size_bytes <= expected_bytes or not (has_grown or time.monotonic() - self._trimmed_s >= _TRIM_S):
             return size_bytes
         return_freed_memory()
-        self._trimmed_s = time.monotonic()
-        return used_bytes()
+        self._trimmed_s, self._trimmed_bytes = time.monotonic(), used_bytes()
+        return self._trimmed_bytes
+
+    def trim(self) -> None:
+        """Return freed memory near the limit.  Long work can free much that fits none of its new objects."""
+        self.process_bytes(self.limit_bytes * _FULL)

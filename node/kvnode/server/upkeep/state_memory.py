@@ -8,6 +8,7 @@ from typing import Final
 
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER
+from kvnode.base.scheduler import this_scheduler
 from kvnode.config.node import NodeConfig
 from kvnode.pb.rpc_pb2 import CompactionRequest
 from kvnode.server.core.calls import Calls
@@ -60,6 +61,7 @@ class StateMemory:
         self._budget.applier = lambda: state.applier
         #: The limits of the other members, also while they are down.  0 for one that is too old to tell.
         self._limits: dict[int, int] = {}
+        this_scheduler().on_turn = memory.trim
         calls.serve(_METHOD, self._answer, needs_leader=False)
 
     async def _answer(self, payload: bytes) -> bytes:

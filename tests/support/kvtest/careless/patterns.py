@@ -125,6 +125,7 @@ WAITING = ("wait for a lock", "observe")
 KNOWN = {
     "large-lease": Pattern(("add keys to a lease",)),
     "small-keys": Pattern(("add keys",), key_bytes=400),
+    "long-keys": Pattern(("add a key",), key_bytes=3000, old_keys=5000),
     "lease-leak": Pattern(("grant a lease",), workers=300),
     "job-queue": Pattern(("add keys", "delete keys"), quota="bytes"),
     "hot-key": Pattern(("rewrite a key",), value_bytes=100_000, quota="bytes"),
