@@ -171,8 +171,7 @@ async def test_a_new_cluster_from_an_old_manifest_leaves_the_source_alone(promot
     world = new_world({"promote": promote})
     await run(world, 20)
     assert (shown(world), workload(world)) == (("PromoteTooEarly", "Stopped"), None)
-    world.follower.change(world, promote=None)
-    await world.settle()
+    await advice.follow_to_outcome(world, *advice.remedies(world))
 
 
 async def test_the_lag_grows_across_restarts_and_a_forced_promotion_tells_the_age() -> None:
@@ -233,6 +232,7 @@ async def test_the_volumes_of_a_finished_move_are_not_taken_for_a_new_one() -> N
     await run(world)
     assert (shown(world), workload(world)) == (("NotEmpty", "Stopped"), None)
     assert "earlier move" in message(world)
+    await advice.follow_to_outcome(world, *advice.remedies(world))
 
 
 async def test_a_promoted_cluster_without_its_status_stays_promoted() -> None:
@@ -259,10 +259,7 @@ async def test_a_cluster_that_cannot_follow_gets_no_follower(state: FollowReport
     world.change_spec({"follow": FOLLOW})
     await run(world)
     assert (shown(world), workload(world)) == ((reason, "Stopped"), None)
-    if reason == "NotEmpty":
-        advice.run(world, *advice.remedies(world))
-    else:
-        world.change_spec({"follow": None})
+    advice.run(world, *advice.remedies(world))
     await run(world)
     assert (shown(world), world.condition("Following"), member_pods(world)) == (
         ("AllGood", None),

@@ -90,9 +90,9 @@ def show(context: Context, found: Found) -> Shown:
     elif _is_earlier_move(context, found, report, old):
         message = (
             f"the volumes are from an earlier move, which ended at revision {report.switched_revision}. "
-            "Nothing is copied. To move again, use new volumes; otherwise remove spec.follow"
+            "Nothing is copied. To move again, use new volumes"
         )
-        verdict, status = _Verdict(Phase.STOPPED, Reason.NOT_EMPTY, message), {}
+        verdict, status = _cannot_follow(context, Reason.NOT_EMPTY, message), {}
     else:
         verdict, status = _judge(context, found, report), _figures(context, report)
     status |= {"phase": verdict.phase.value, "message": shortened(verdict.message, MAX_MESSAGE_LENGTH)}
@@ -212,18 +212,19 @@ def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
         message = "spec.follow was removed, but the cluster is not promoted. Add it again, and set promote"
         return _Verdict(Phase.STOPPED, Reason.FOLLOW_REMOVED, message)
     if report.stage is Stage.UNSUPPORTED:
-        message = "members before version 0.2.0 can't follow. Raise spec.version, or remove spec.follow"
-        return _Verdict(Phase.STOPPED, Reason.FOLLOW_UNSUPPORTED, message)
+        message = "members before version 0.2.0 can't follow. To follow, raise spec.version"
+        return _cannot_follow(context, Reason.FOLLOW_UNSUPPORTED, message)
     if report.has_own_data:
         message = "only a new cluster can follow, but this one has data of its own"
-        remedy = by_patch(context.observed, "Remove spec.follow", {"follow": None})
-        return _Verdict(Phase.STOPPED, Reason.NOT_EMPTY, message).advising(remedy)
+        return _cannot_follow(context, Reason.NOT_EMPTY, message)
     if is_too_early(follow, found):
         message = (
             "spec.follow.promote is set, but the cluster is new. If an earlier cluster has taken over "
-            "already, the source is out of date. Otherwise remove promote until the cluster follows"
+            "already, the source is out of date"
         )
-        return _Verdict(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message)
+        purpose = "Otherwise remove promote until the cluster follows"
+        remedy = by_patch(context.observed, purpose, {"follow": {"promote": None}})
+        return _Verdict(Phase.STOPPED, Reason.PROMOTE_TOO_EARLY, message).advising(remedy)
     is_filled = report.has_whole_copy
     if is_filled and follow.promote is Promotion.FORCE:
         return _forcing(context, report)
@@ -235,6 +236,13 @@ def _judge(context: Context, found: Found, report: FollowReport) -> _Verdict:
         may_force = is_asked and not report.has_rival
         return trouble.advising(_force(context)) if may_force else trouble
     return _healthy(context, follow, report)
+
+
+def _cannot_follow(context: Context, reason: Reason, problem: str) -> _Verdict:
+    remedy = by_patch(
+        context.observed, "To go on with the present data, remove spec.follow", {"follow": None}
+    )
+    return _Verdict(Phase.STOPPED, reason, problem).advising(remedy)
 
 
 def _force(context: Context) -> Remedy:
