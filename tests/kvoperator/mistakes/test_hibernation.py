@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, SECRETS
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SECRETS
 from kvoperator.model import names
 from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import CRASHING_VERSION, NAMESPACE, World
@@ -141,3 +141,16 @@ async def test_certificates_are_renewed_during_sleep() -> None:
     for text in certificates:
         assert x509.load_pem_x509_certificate(b64decode(text)).not_valid_after_utc.timestamp() > world.now_s
     await wake(world)
+
+
+async def test_a_deleted_volume_keeps_its_pod_even_without_status_and_quorum() -> None:
+    world = await settled()
+    members = identities(world)
+    for name in ("demo-0", "demo-1"):
+        lose_node(world, name)
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-2"))
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.pop("status"))
+    world.change_spec({"hibernated": True})
+    await turns(world, 10, seconds=15)
+    assert identities(world) == members
+    assert "the volume claim of demo-2 was deleted" in world.condition("Hibernated")["message"]

@@ -4,7 +4,10 @@ from dataclasses import dataclass
 
 from kvnode.status import ReasonCode
 
+from kvoperator.cluster.plan.facts.origin import is_copy
+from kvoperator.cluster.plan.facts.past import initial_state
 from kvoperator.cluster.plan.facts.view import ClusterView
+from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model.observed import ExitCode, Observed, ObservedPod
 from kvoperator.model.refusals import find_reason
 
@@ -47,7 +50,9 @@ def holds_deleted_volume(observed: Observed, view: ClusterView, pod: ObservedPod
     if claim is None or not claim.is_terminating:
         return False
     if view.membership is None:
-        return observed.status.cluster_id is not None
+        # The status may be lost. The pods of a copy must stop in any case, as they may disturb the original.
+        has_existed = STATE_EXISTING in (pod.initial_state, initial_state(observed))
+        return observed.status.cluster_id is not None or (has_existed and not is_copy(observed))
     return member is not None and member.has_started
 
 
