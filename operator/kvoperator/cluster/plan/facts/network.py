@@ -108,7 +108,7 @@ def network_hint(spec: ClusterSpec, observed: Observed) -> str:
 
 def network_remedies(spec: ClusterSpec, observed: Observed) -> tuple[Remedy, ...]:
     """For members that run, if none answers and the namespace's policies may keep the operator out."""
-    has_other_cause = observed.statuses or observed.unresolved or observed.lacks_secret
+    has_other_cause = observed.statuses or observed.unresolved or observed.member_problem
     is_limited = any(one.limits_ingress for one in observed.policies)
     if has_other_cause or not is_limited or is_name_taken(observed) or wanted_policy(spec, observed):
         return ()
