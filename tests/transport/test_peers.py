@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 from kvnode.apply.levels import FEATURE_LEVEL
+from kvnode.net.lookup import addresses_of
 from kvnode.raft.messages import Heartbeat, InstallSnapshot, Message
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
 from kvnode.server.stats import MemberStats
@@ -365,6 +366,16 @@ async def test_names_without_an_answer_delay_no_other_connection(monkeypatch: py
             await until(lambda: len(asked) == 41)
         finally:
             may_end.set()
+
+
+async def test_a_name_is_looked_up_again_after_threads_were_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="new thread"):  # noqa: PT012
+        patch.setattr(threading.Thread, "start", refuse)
+        await addresses_of("localhost")
+    assert "127.0.0.1" in await addresses_of("localhost")
 
 
 def test_a_name_is_bound_to_all_of_its_addresses_that_this_machine_has(

@@ -28,7 +28,11 @@ async def ask(look_up: Callable[[str], list[str]], name: str) -> list[str]:
     if answer is None:
         answer = _asked[look_up, name] = Future()
         answer.set_running_or_notify_cancel()  # so that no caller can cancel it
-        threading.Thread(target=_answer, args=(look_up, name, answer), name="look-up", daemon=True).start()
+        try:
+            threading.Thread(target=_answer, args=(look_up, name, answer), daemon=True).start()
+        except RuntimeError as error:  # too many threads
+            del _asked[look_up, name]
+            raise OSError(f"can't look up {name}: {error}") from error
     return await asyncio.wrap_future(answer)
 
 
@@ -45,4 +49,8 @@ def _answer(look_up: Callable[[str], list[str]], name: str, answer: Future[list[
 
 
 def _addresses(host: str) -> list[str]:
-    return [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    # Unlike the address itself, this includes the zone of a link-local one.
+    return [
+        socket.getnameinfo(each[4][:4], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for each in found
+    ]
