@@ -222,6 +222,15 @@ def record(key: bytes = b"k") -> AuditRecord:
     return AuditRecord(0.0, "u", None, "a:1", "/etcdserverpb.KV/Put", "call", request, 0.001, "OK", b"")
 
 
+def test_the_queue_takes_a_sixteenth_of_the_memory(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_log, "memory_limit_bytes", lambda: 16 * 10**6)
+    log = AuditLog(str(path), AuditWhenFull.DROP)
+    log.close()  # so that nothing leaves the queue
+    for _ in range(20):
+        log.put(record(bytes(100_000)))
+    assert (log.put_count, log.dropped_count) == (10, 10)
+
+
 async def test_after_a_rename_the_audit_log_continues_in_a_new_file(log: AuditLog, path: Path) -> None:
     log.put(record(b"old"))
     await until(lambda: not log.waiting_count)

@@ -276,6 +276,14 @@ async def test_an_observer_that_does_not_read_delays_no_others_and_misses_nothin
     assert [(await observer.next())[1] for _ in values] == values
 
 
+async def test_a_waiting_candidate_is_charged_for_its_value(served: ServedMember) -> None:
+    await grant(served, 1, 2)
+    await campaign(served, b"", 1)
+    waiting = await queue(served, bytes(3000), 2)
+    assert served.member.memory.requests.held_bytes >= 9000
+    waiting.cancel()
+
+
 async def test_an_invalid_observe_request_is_refused(served: ServedMember) -> None:
     method: Any = served.client.stream_method(SERVICE + "Observe")
     call = method(b"\xff\xff")

@@ -73,11 +73,28 @@ def test_a_compaction_at_the_deletion_frees_everything(name):
 def test_flips_of_long_keys_take_little_memory_and_count_right():
     index = KeyIndex()
     for main in range(1, 5001):
-        index.put(b"%03000d" % main, main, pack(main, 0))
+        index.put((b"%09d" % main).ljust(3000 - main // 2), main, pack(main, 0))
     flips, complete_since = index.flips
     assert sum(len(key) for _, key, _ in flips) <= 2 * 2**20
     assert index.known_count_at(b"0", None, complete_since) == complete_since
     assert index.known_count_at(b"0", None, complete_since - 1) is None
+
+
+def test_a_lease_holds_no_long_key_that_has_left_it():
+    machine = loaded("one-lease")
+    long_keys = [b"!" * 100_000, b"z" * 100_000]
+    machine.batch(*[pb.PutRequest(key=key, lease=2**62) for key in long_keys])
+    machine.batch(*[pb.DeleteRangeRequest(key=key) for key in long_keys])
+    lease = machine.applier.lessor.get(2**62)
+    assert lease.first_key <= min(lease.keys) <= max(lease.keys) <= lease.last_key
+    assert len(lease.first_key + lease.last_key) < 1000
+
+
+def test_a_key_that_moves_to_another_lease_is_held_once():
+    machine = StateMachine()
+    machine.batch(grant(0), grant(1), put(0, lease=2**62), put(0, lease=2**62 + 1))
+    (in_store,), (in_lease,) = machine.applier.store.leases, machine.applier.lessor.get(2**62 + 1).keys
+    assert in_store is in_lease
 
 
 def test_revoked_leases_do_not_wait_in_memory_for_their_expiry():

@@ -51,6 +51,7 @@ def test_transactions_may_return_less_while_the_process_is_nearly_full() -> None
 
 def test_freed_memory_is_returned_near_the_limit_whenever_the_process_has_grown(monkeypatch) -> None:
     budget, trimmed_at = MemoryBudget(100 * 2**20), []
+    budget.hard_limit_bytes = budget.limit_bytes
     monkeypatch.setattr(memory, "_TRIM_S", float("inf"))
     monkeypatch.setattr(memory, "used_bytes", lambda: mib * 2**20)
     monkeypatch.setattr(memory, "return_freed_memory", lambda: trimmed_at.append(mib))

@@ -262,9 +262,9 @@ class Gate:
             if caller is not None and access is Access.ROOT:
                 self.applier.auth.check_root(caller)
 
-    def charge(self, client: bytes, payload: bytes) -> int:
+    def charge(self, client: bytes, payload: bytes, small_bytes: int = ANONYMOUS_BYTES) -> int:
         """Charge a request that may have to wait, unless it is small.  Return what to ``release`` later."""
-        if len(payload) <= ANONYMOUS_BYTES:
+        if len(payload) <= small_bytes:
             return 0
         size_bytes = REQUEST_COPIES * len(payload)
         self.admission.memory.take(client, size_bytes)
@@ -342,7 +342,8 @@ class Gate:
             request = request_type.FromString(payload)
             self.admit(call, policy.access)
             client = self.flow(call).client
-            charged_bytes = self.charge(client, payload)
+            # Thousands of cancellable calls may wait for minutes.
+            charged_bytes = self.charge(client, payload, 256 if is_cancellable else ANONYMOUS_BYTES)
             task = asyncio.get_running_loop().create_task(answer(request, call, client, len(payload)))
             self._running[task] = call if is_cancellable else None
             task.add_done_callback(self._running.pop)

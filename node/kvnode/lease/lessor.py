@@ -48,6 +48,8 @@ CHECKPOINT_INTERVAL_S: Final = 300.0
 _FEW_KEYS: Final = 8
 #: A set never shrinks, so it is copied once it takes this much for each key.
 _SPARSE_SET_BYTES: Final = 200
+#: A detached key stays a bound of its lease's keys with at most this size.
+_BOUND_BYTES: Final = 256
 #: What a lease needs more once this member leads.
 _CLOCK_BYTES: Final = 160
 
@@ -231,6 +233,9 @@ class Lessor:
             keys.remove(key)
             if sys.getsizeof(keys) > _SPARSE_SET_BYTES * len(keys):
                 lease.keys = set(keys)
+            if len(key) > _BOUND_BYTES and key in (lease.first_key, lease.last_key):
+                lease.first_key = lease.first_key[:_BOUND_BYTES]
+                lease.last_key = prefix_end(lease.last_key[:_BOUND_BYTES]) or max(keys)
         else:
             lease.keys = tuple([other for other in keys if other != key])
             lease.first_key, lease.last_key = min(lease.keys, default=b""), max(lease.keys, default=b"")

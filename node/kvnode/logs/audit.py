@@ -29,12 +29,15 @@ from kvnode.config.settings import AuditWhenFull
 from kvnode.descriptors import POOL, is_repeated
 from kvnode.pb import rpc_pb2
 from kvnode.server.errors import ExitCode, StartError
+from kvnode.server.memory_limit import memory_limit_bytes
 
 __all__ = ["AuditLog", "AuditRecord", "describe", "encode_record"]
 
 #: Limits of the queue: records, and bytes of the requests that they describe.
 LIMIT_COUNT: Final = 50_000
 LIMIT_BYTES: Final = 64 * 2**20
+#: The memory of a record besides its request.
+RECORD_BYTES: Final = 400
 #: Maximum number of records in one write.
 BATCH: Final = 1000
 #: Pause before a failed write is tried again; its records are kept.
@@ -82,6 +85,7 @@ class AuditLog:
 
     def __init__(self, path: str, when_full: AuditWhenFull) -> None:
         self._path = path
+        self._limit_bytes = min(LIMIT_BYTES, memory_limit_bytes() // 16)
         self._refuses = when_full is AuditWhenFull.REFUSE
         #: By method, the request fields to write.
         self.shown_fields: dict[str, Container[str]] = {}
@@ -123,7 +127,8 @@ class AuditLog:
     @property
     def is_full(self) -> bool:
         """Whether the queue has no room for another record."""
-        return self.waiting_count >= LIMIT_COUNT or self._put_bytes - self._written_bytes >= LIMIT_BYTES
+        size_bytes = self._put_bytes - self._written_bytes + self.waiting_count * RECORD_BYTES
+        return self.waiting_count >= LIMIT_COUNT or size_bytes >= self._limit_bytes
 
     def admits(self) -> bool:
         """Return whether a request may be served now; count it if not."""

@@ -84,6 +84,7 @@ class KeyIndex:
 
     __slots__ = (
         "_dead",
+        "_flip_bytes",
         "_flips",
         "_flips_complete_since",
         "_histories",
@@ -101,8 +102,9 @@ class KeyIndex:
         #: The size of the keys of all histories, and their total length.
         self._history_key_bytes = self._numbers = 0
         #: Oldest first.
-        self._flips: deque[Flip] = deque(maxlen=FLIPS_KEPT)
-        #: All flips after this revision were recorded, but the oldest of them may have been dropped.
+        self._flips: deque[Flip] = deque()
+        self._flip_bytes = 0
+        #: All flips after this revision are kept.
         self._flips_complete_since = 0
         #: The size of all long keys, live or deleted.  After a start, a few among short keys may be missing.
         self.long_key_bytes = 0
@@ -298,7 +300,7 @@ class KeyIndex:
     def known_count_at(self, start: bytes, stop: bytes | None, revision: int) -> int | None:
         """Return the same as ``count_at``, or None if that needs a walk over the range."""
         # A shortened key compares like the whole one only with shorter bounds.
-        if revision < self._flips_known_since or max(len(start), len(stop or b"")) >= FLIP_KEY_BYTES:
+        if revision < self._flips_complete_since or max(len(start), len(stop or b"")) >= FLIP_KEY_BYTES:
             return None
         count = self.count(start, stop)
         for main, key, step in reversed(self._flips):
@@ -380,7 +382,7 @@ class KeyIndex:
         """Free all keys.  Reads then raise ``UnloadedError``."""
         self._live = self._dead = Unloaded()
         self._histories = {}
-        self._history_key_bytes = self._numbers = 0
+        self._history_key_bytes = self._numbers = self._flip_bytes = 0
         self._flips.clear()
 
     # Saving.
@@ -388,14 +390,7 @@ class KeyIndex:
     @property
     def flips(self) -> tuple[list[Flip], int]:
         """The latest flips, oldest first, and the revision after which the list is complete."""
-        return list(self._flips), self._flips_known_since
-
-    @property
-    def _flips_known_since(self) -> int:
-        """The revision after which no flip is missing."""
-        flips = self._flips
-        is_full = len(flips) == FLIPS_KEPT
-        return max(self._flips_complete_since, flips[0][0]) if is_full else self._flips_complete_since
+        return list(self._flips), self._flips_complete_since
 
     def copy(
         self, start: bytes, limit: int, revision: int, leases: dict[bytes, int]
@@ -489,15 +484,18 @@ class KeyIndex:
                 sizes = [len(key) for key, _ in items_of(block, 0, block[0])]
                 self.long_key_bytes += sum([size for size in sizes if size > LONG_KEY_BYTES])
         self._flips.clear()
-        self._flips_complete_since = flips_complete_since
+        self._flip_bytes, self._flips_complete_since = 0, flips_complete_since
         for main, key, step in flips:
             self._record_flip(main, key, step)
 
     def _record_flip(self, main: int, key: bytes, step: int) -> None:
-        flips, size_bytes = self._flips, min(len(key), FLIP_KEY_BYTES)
-        flips.append((main, key[:size_bytes], step))
-        while len(flips) * size_bytes > _FLIPS_BYTES:
-            self._flips_complete_since = max(self._flips_complete_since, flips.popleft()[0])
+        flips, key = self._flips, key[:FLIP_KEY_BYTES]
+        flips.append((main, key, step))
+        self._flip_bytes += len(key)
+        while len(flips) > FLIPS_KEPT or self._flip_bytes > _FLIPS_BYTES:
+            main, key, _ = flips.popleft()
+            self._flip_bytes -= len(key)
+            self._flips_complete_since = max(self._flips_complete_since, main)
 
     def _keep(self, key: bytes, entry: History) -> None:
         """Give a history to a key that has none."""

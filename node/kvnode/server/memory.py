@@ -171,4 +171,4 @@ class MemoryBudget:
 
     def trim(self) -> None:
         """Return freed memory near the limit.  Long work can free much that fits none of its new objects."""
-        self.process_bytes(self.limit_bytes * _FULL)
+        self.process_bytes(self.hard_limit_bytes * _FULL)

@@ -112,8 +112,10 @@ class ElectionService:
             while True:
                 leader, revision = await self._next_leader(prefix, call, check)
                 check()
-                await call.write(self._leader(leader, revision).SerializeToString())
-                await self._send_values(leader.key, revision, call, check)
+                key, sending = leader.key, call.write(self._leader(leader, revision).SerializeToString())
+                del leader  # a value may be large, and no account counts it here
+                await sending
+                await self._send_values(key, revision, call, check)
 
     async def _next_leader(
         self, prefix: bytes, call: StreamCall, check: Callable[[], None]
@@ -147,8 +149,12 @@ class ElectionService:
                     # One event wakes all observers, and each copies the value.
                     await self._turn.next()
                     check()
-                    answer = self._leader(KeyValue.FromString(event.record), event.mod_revision)
-                    await call.write(answer.SerializeToString())
+                    await call.write(
+                        self._leader(
+                            KeyValue.FromString(event.record), event.mod_revision
+                        ).SerializeToString()
+                    )
+                del event, events
 
     async def _first(
         self, prefix: bytes, call: Call, check: Callable[[], None] | None = None

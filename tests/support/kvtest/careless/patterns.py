@@ -138,6 +138,7 @@ KNOWN = {
         ("write and get", "write and list"), workers=300, value_bytes=100_000, old_keys=80
     ),
     "elections": Pattern(("ask who leads", "observe", "wait for a lock"), workers=1000, old_keys=5000),
+    "observers": Pattern(("observe",), workers=1000, value_bytes=100_000, old_keys=80, members=1),
     "everything": Pattern(
         tuple(name for name in CALLS if name not in WAITING), value_bytes=1000, old_keys=500, quota="bytes"
     ),
