@@ -13,7 +13,7 @@ from kvtest.operator import drills
 from kvtest.operator.advice import await_advice, follow_to_outcome, remedies, run
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.follower import FOLLOW
-from kvtest.operator.mistakes import annotate, settled, turns
+from kvtest.operator.mistakes import annotate, scale_stateful_set, settled, turns
 from kvtest.operator.seeds import sampled
 from kvtest.operator.site import Site
 from kvtest.operator.world import HANGING_VERSION, NAMESPACE, FakeMembers, World
@@ -119,6 +119,19 @@ async def test_an_odd_volume_does_not_hide_that_the_disks_are_blank(odd: str, ba
     assert ("No known member uses data-demo-2" in world.condition("Ready")["message"]) == (
         odd != "unlabelled"
     )
+    await follow_to_outcome(world, remedy)
+
+
+async def test_adopted_volumes_on_which_no_cluster_was_founded_are_given_up() -> None:
+    world = World(1, replicas=1, spec={"version": "crashes", "backup": BACKUP})
+    await turns(world, 10)
+    scale_stateful_set(world, 2)
+    await turns(world, 2)
+    drills.apply_again(world)
+    world.change_spec({"version": "2"})
+    run(world, (await await_advice(world, "ForeignVolume"))[0])
+    (remedy,) = await await_advice(world, "VolumesMissing")
+    assert remedy["outcome"] == "Empty"
     await follow_to_outcome(world, remedy)
 
 

@@ -515,7 +515,7 @@ class World:
             known = next(
                 (one for one in (self.cluster or Cluster(0)).members.values() if one.peer_url == url), None
             )
-            if self.cluster is not None and not self.processes:
+            if not self.processes:
                 return _NO_CLUSTER
             if known is None and self.random.random() < 0.95:
                 return _WAITS

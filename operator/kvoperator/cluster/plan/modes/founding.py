@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from kvoperator.cluster.plan.decision import REQUEUE_ACTED_S, START_S, Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import former_id
+from kvoperator.cluster.plan.modes.restore_request import report_lost_volumes
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, fresh_start
 from kvoperator.cluster.plan.steps.marks import label_pods
 from kvoperator.cluster.plan.steps.storage import is_template_outdated, replace_template, resize_volumes
@@ -64,7 +65,9 @@ def record_cluster_id(context: Context) -> Decision | None:
             cluster_id=found.pop(),
             requeue_after_s=REQUEUE_ACTED_S,
         )
-    return _wait_for_founder(context)
+    # Adopted volumes may all be empty. Then no member may found a cluster, and none ever answers.
+    lost = report_lost_volumes(context) if context.mode is Mode.SERVING else None
+    return lost or _wait_for_founder(context)
 
 
 def is_founder_silent(context: Context) -> bool:

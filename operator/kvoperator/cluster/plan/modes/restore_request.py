@@ -119,7 +119,8 @@ def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decisi
     if others := ", ".join(claim.name for claim in observed.claims if claim not in used):
         problem += f". No known member uses {others}. The following deletes any data that is left there"
     in_the_way = [claim for claim in observed.claims if claim not in used or claim not in context.own_claims]
-    if spec.backup is not None and (in_the_way or not spec.backup.restores_itself):
+    # A cluster without an ID may never have served, so perhaps it has no backup.
+    if spec.backup and observed.status.cluster_id and (in_the_way or not spec.backup.restores_itself):
         remedy = _by_restoring(context, in_the_way)
     else:
         problem += ". If you have a snapshot, restore it into a new cluster"
