@@ -1,7 +1,8 @@
-"""Measures what the time map costs: its size after busy days, and the CPU time of a put."""
+"""Measures what the time map costs: its size after busy days, and the CPU time of a put and a read."""
 
 import argparse
 import asyncio
+import itertools
 import statistics
 import sys
 import tempfile
@@ -58,17 +59,17 @@ async def cpu(directory: Path, commands: list[str], rounds: int) -> None:
             cluster = stack.enter_context(running_cluster(command, 1, directory / str(number)))
             await all_ready(cluster)
             sides.append((cluster, await stack.enter_async_context(connected(cluster.endpoints[0], 1))))
-        for clients in (1, 100):
-            pairs = [[await _put_us(*side, clients) for side in sides] for _ in range(rounds)]
+        for kind, clients in itertools.product(("put", "range"), (1, 100)):
+            pairs = [[await _request_us(*side, kind, clients) for side in sides] for _ in range(rounds)]
             former_us, own_us = map(statistics.mean, zip(*pairs, strict=True))
             error = 2 * statistics.stdev(own - former for former, own in pairs) / rounds**0.5 / former_us
             change = f"{own_us / former_us - 1:+.1%} ± {error:.1%}"
-            print(f"{clients} clients: {former_us:.1f} µs, now {own_us:.1f} µs per put ({change})")
+            print(f"{clients} clients: {former_us:.1f} µs, now {own_us:.1f} µs per {kind} ({change})")
 
 
-async def _put_us(cluster: Cluster, opened: list[Connection], clients: int) -> float:
+async def _request_us(cluster: Cluster, opened: list[Connection], kind: str, clients: int) -> float:
     begun_ns = _cpu_ns(cluster)
-    load = await closed_loop(opened, *reads_and_writes(10_000)["put"], clients=clients, duration_s=ROUND_S)
+    load = await closed_loop(opened, *reads_and_writes(10_000)[kind], clients=clients, duration_s=ROUND_S)
     return (_cpu_ns(cluster) - begun_ns) / 1000 / len(load.seconds)
 
 
