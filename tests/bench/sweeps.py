@@ -702,7 +702,8 @@ async def long_work(command: str, directory: Path, sizes: Sizes) -> AsyncGenerat
 async def deletion(command: str, directory: Path, sizes: Sizes) -> AsyncGenerator[Measured, None]:
     """One member with x keys. Measures memory and the longest read while one request deletes them all."""
     for count in sizes.deletion:
-        with running_cluster(command, 1, directory / str(count)) as cluster:
+        # With the usual timeouts, the request fails after 7 s, although the deletion goes on.
+        with running_cluster(command, 1, directory / str(count), "--election-timeout=10000") as cluster:
             await until_ready(cluster)
             async with connected(cluster.endpoints[0], 2) as [reader, worker]:
                 await fill([worker], 0, count)
