@@ -259,6 +259,15 @@ async def test_the_status_says_why_a_reader_gets_no_volume() -> None:
     await until(world, lambda: "no disk is left" in world.condition("Ready")["message"])
 
 
+async def test_a_reader_without_a_stateful_set_is_deleted_when_none_is_wanted() -> None:
+    world = await started(replicas=1, readers=1)
+    (pod,) = world.readers.pods(world)
+    world.kube.update(PODS, pod, lambda one: one["metadata"].update(ownerReferences=[]))
+    world.kube.remove(STATEFUL_SETS, world.kube.find(STATEFUL_SETS, NAMESPACE, READERS))
+    world.change_spec({"readers": 0})
+    await until(world, lambda: not world.readers.pods(world))
+
+
 async def test_a_request_to_replace_a_reader_is_answered_with_the_way_to_do_it() -> None:
     world = await started(replicas=1, readers=1)
     (cluster,) = world.kube.all(CLUSTERS, NAMESPACE)

@@ -206,12 +206,13 @@ async def meet_twin(world: Site) -> None:
 
 async def wipe_disks(world: Site) -> None:
     """The data comes back by itself with autoRestore. Otherwise the status says what can be done."""
-    # A former standby whose manifest still has spec.follow would refuse to start again.
-    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["spec"].pop("follow", None))
+    if not (is_standby := world.follower.forbids_users(world)):
+        # A former standby whose manifest still has spec.follow would refuse to start again.
+        world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["spec"].pop("follow", None))
     if backup := the_cluster(world)["spec"].get("backup"):
         await back_up(world)
     world.wipe_disks()
-    if backup and backup.get("autoRestore"):
+    if backup and backup.get("autoRestore") and not is_standby:
         await until(world, "the data is back", lambda: world.swaps, within_s=300)
         await world.settle()
     else:

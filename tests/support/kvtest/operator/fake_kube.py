@@ -84,9 +84,10 @@ class FakeKube:
         self, resource: ResourceType, namespace: str, *, labels: Labels | None = None, stem: str = ""
     ) -> list[Manifest]:
         self.before("list", resource.plural, None)
+        found = sorted(key for key in self._objects if key[:2] == (resource.plural, namespace))
         return [
             _copy(obj)
-            for obj in self.all(resource, namespace)
+            for obj in map(self._objects.__getitem__, found)
             if has_labels(obj, labels or {}) and (not stem or stem_of(obj["metadata"]["name"]) == stem)
         ]
 
