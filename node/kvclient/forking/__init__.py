@@ -25,7 +25,9 @@ from kvclient.errors import ForkError
 __all__ = ["FORKS", "Pausable", "check_real_threads"]
 
 # grpc's threads end within milliseconds, unless other code uses them or the machine is overloaded.
-_PATIENCE_S: Final = 1.0
+_PATIENCE_S: Final = 3.0
+# Only the thread of grpc.aio breaks a child, so wait less for the others.
+_NATIVE_PATIENCE_S: Final = 0.5
 # If they didn't end at the last fork, they probably won't at the next one either.
 _SHORT_PATIENCE_S: Final = 0.2
 _COLLECT_AFTER_S: Final = 0.05
@@ -93,9 +95,14 @@ class _Forks:
         self.is_broken = self._breaks_child
 
     def _wait_for_grpc(self) -> None:
-        if not _grpc_ends_within(_COLLECT_AFTER_S):
-            gc.collect()  # A finished call may be part of a reference cycle.
-            self._patience_s = _PATIENCE_S if _grpc_ends_within(self._patience_s) else _SHORT_PATIENCE_S
+        pause_s = _COLLECT_AFTER_S
+        while not _grpc_ends_within(pause_s):
+            if pause_s >= min(self._patience_s, _PATIENCE_S if _is_polling() else _NATIVE_PATIENCE_S):
+                self._patience_s = _SHORT_PATIENCE_S
+                return
+            gc.collect()  # A call may be part of a reference cycle, and may have finished only just now.
+            pause_s *= 4
+        self._patience_s = _PATIENCE_S
 
 
 def check_real_threads() -> None:
