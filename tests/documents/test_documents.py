@@ -23,6 +23,7 @@ from kvtools.local.ports import release_port
 #: The first lines of the blocks in docs/guides that need Kubernetes.
 ON_KUBERNETES = (
     # back-up-and-restore.md
+    "kubectl create secret generic backup --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...",  # noqa: E501
     "kubectl wait kvsnapshot/demo-monday --for=condition=Ready --timeout=10m",
     "kubectl kv status demo",
     "kubectl kv detach demo-0 -n staging",

@@ -95,7 +95,7 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     replicas: int,
 ):
     first, second = (yaml.safe_load(text)["spec"] | {"replicas": replicas} for text in guide("yaml")[:2])
-    wait_for_backup, back_up_now, wait_for_restore = guide("sh")[:3]
+    wait_for_backup, back_up_now, wait_for_restore = guide("sh")[1:4]
     first["backup"]["target"]["s3"] = second["backup"]["target"]["s3"] = bucket
     assert first["backup"]["autoRestore"]
     restore = second["bootstrap"]["restore"]
