@@ -1,6 +1,8 @@
 """Locks as clients see them: one owner at a time, in the order of the calls, and no key is left behind."""
 
 import asyncio
+import gc
+import tracemalloc
 from collections.abc import Awaitable
 from typing import Any
 from unittest.mock import Mock
@@ -17,6 +19,7 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvnode.raft.types import EntryKind
 from kvnode.server.errors import RequestTimeoutError
+from kvnode.server.memory import MemoryBudgetError
 from kvtest.members.local_member import LocalMember
 from kvtest.members.scheduling import count_time_by_looks
 from kvtest.members.secured_member import secured
@@ -481,6 +484,36 @@ async def test_keys_that_come_and_go_take_no_memory_while_the_owner_stays() -> N
     delete(member, b"n/1")
     async with asyncio.timeout(60):
         assert await waiting is True
+
+
+async def test_queues_take_no_more_memory_than_they_are_charged() -> None:
+    member, names = LocalMember(), [b"%d/" % number for number in range(20)]
+    contenders, watches = Contenders(member), member.memory.watches
+    for name in names:
+        for number in range(20):
+            put(member, name + bytes(3000) + b"%d" % number)
+        put(member, name + b"last")
+    tracemalloc.start()
+    try:
+        waiting = [
+            asyncio.ensure_future(contenders.turn(name, name + b"last", up(22 + 21 * at)))
+            for at, name in enumerate(names)
+        ]
+        await until(lambda: len(member.hub) == len(names))
+        gc.collect()
+        real_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert not any(each.done() for each in waiting)
+    assert real_bytes < watches.held_bytes + len(names) * 4096  # a call's stream counts as that much
+    watches.add(2 * watches.limit_bytes)
+    with pytest.raises(MemoryBudgetError, match="wait for fewer locks"):
+        await contenders.turn(b"other/", b"other/1", 1)
+    watches.add(-2 * watches.limit_bytes)
+    for each in waiting:
+        each.cancel()
+    await until(lambda: len(contenders) == 0)
+    assert watches.held_bytes == 0
 
 
 async def test_a_long_queue_keeps_few_keys_and_its_order() -> None:

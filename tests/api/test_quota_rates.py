@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from kvnode.api.load.flow import Flow
 from kvnode.api.load.window import Slot
+from kvnode.api.quotas.guard import BUCKET_BYTES
 from kvnode.api.quotas.rates import MAX_DEBT_S, MAX_DELAY_S, Bucket
 from kvnode.api.server import Services
 from kvnode.apply.commands import CommandKind, encode_command
@@ -83,6 +84,15 @@ async def paced() -> AsyncIterator[Paced]:
     made.run(MAX_DELAY_S)
     assert member.memory.requests.held_bytes == 0
     services.close()
+
+
+async def test_ever_new_children_take_bounded_memory_and_the_heaviest_keeps_its_debt(paced: Paced) -> None:
+    paced.member.memory.limit_bytes = 64 * 20 * BUCKET_BYTES
+    assert paced.delay(put(b"a/1", 3000)) == 0
+    for number in range(100):
+        assert paced.delay(put(b"%d/1" % number)) == 0
+        assert len(paced.guard._buckets) <= 20
+    assert "ahead of its limit" in paced.delay(put(b"a/1", 3000))
 
 
 async def test_writes_under_way_take_the_room_only_from_a_prefix_with_much_history(

@@ -8,6 +8,7 @@ from kvnode.apply.changes import Change, Kind, encode_records
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import InvalidQuotaError, MalformedCommandError, QuotaExceededError
 from kvnode.apply.following import FollowingError
+from kvnode.apply.footprint import ACCOUNT_BYTES, footprint_of
 from kvnode.apply.levels import HISTORY_LEVEL, LevelTooLowError, encode_level
 from kvnode.apply.quotas.commands import FIRST_KEYS
 from kvnode.apply.quotas.kubernetes import is_being_deleted
@@ -90,6 +91,17 @@ def any_write(rng: random.Random, depth: int = 0) -> object:
     if choice > 0.85:
         return rpc.DeleteRangeRequest(key=key, range_end=rng.choice([b"", b"", b"\0", other]))
     return put(key, 0, ignore_value=True) if choice > 0.8 else put(key, rng.choice([0, 1, 20, 60, 130]))
+
+
+def test_the_footprint_counts_each_childs_own_prefix() -> None:
+    machine, children = Machine(), [b"x" * 400 + b"/", b"y/"]
+    machine.limit(b"*/", max_keys=5)
+    machine.batch(*[put(child + b"1") for child in children])
+    assert footprint_of(machine.applier).quota_counters == 2 * ACCOUNT_BYTES + 403
+    machine.reopen()
+    assert footprint_of(machine.applier).quota_counters == 2 * ACCOUNT_BYTES + 403
+    machine.unlimit(b"*/")
+    assert footprint_of(machine.applier).quota_counters == 0
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 from kvnode.pb import rpc_pb2 as rpc
+from kvnode.storage import keyspace
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.keyspace import (
     REVISION_PREFIX,
-    STATE_PREFIXES,
     is_seal_key,
     prefix_end,
     revision_key,
@@ -21,6 +21,10 @@ from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.seal import FIRST_REVISION, Seal, read_seal, seal_record
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine
+
+STATE_PREFIXES = sorted(
+    getattr(keyspace, name) for name in keyspace.__all__ if re.fullmatch("[A-Z]+_PREFIX", name)
+)
 
 
 def seals(engine: Engine) -> list[int]:
@@ -46,7 +50,6 @@ def test_a_seal_sorts_after_all_changes_of_its_revision_and_before_the_next_one(
 
 def test_revisions_sort_after_all_other_records() -> None:
     assert max(STATE_PREFIXES) == REVISION_PREFIX
-    assert sorted(STATE_PREFIXES) == list(STATE_PREFIXES)
 
 
 def test_the_last_seal_describes_the_state_and_an_empty_state_has_a_default_one() -> None:

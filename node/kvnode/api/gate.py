@@ -49,6 +49,8 @@ _BEARER = "bearer "
 #: Larger requests are parsed only after authentication, because parsing may take tens of milliseconds.
 #: Smaller ones are parsed first, so that malformed ones get the same error as from etcd.
 ANONYMOUS_BYTES: Final = 4096
+#: A cancellable call may wait for minutes beside thousands of others.  Its stream pays for this much of it.
+_WAITING_BYTES: Final = 256
 #: A request that waits takes this many times its size: as it came, parsed, and the fields that were read.
 REQUEST_COPIES: Final = 3
 #: The clients of this many connections are remembered.
@@ -342,8 +344,9 @@ class Gate:
             request = request_type.FromString(payload)
             self.admit(call, policy.access)
             client = self.flow(call).client
-            # Thousands of cancellable calls may wait for minutes.
-            charged_bytes = self.charge(client, payload, 256 if is_cancellable else ANONYMOUS_BYTES)
+            charged_bytes = self.charge(
+                client, payload, _WAITING_BYTES if is_cancellable else ANONYMOUS_BYTES
+            )
             task = asyncio.get_running_loop().create_task(answer(request, call, client, len(payload)))
             self._running[task] = call if is_cancellable else None
             task.add_done_callback(self._running.pop)

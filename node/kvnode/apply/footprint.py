@@ -6,7 +6,7 @@ The constants include the moments at which a dictionary grows, and what it takes
 
 import zlib
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
@@ -68,19 +68,15 @@ def footprint_of(applier: Applier) -> Footprint:
     store, ledger = applier.store, applier.quotas
     index, revision = store.index, store.current_revision
     leased_bytes = len(store.leases) * LEASED_KEY_BYTES + applier.lessor.key_bytes
-    counters: list[dict[bytes, Any]] = [rule.accounts for rule in ledger.table.by_pattern.values()]
-    counters += [*ledger.obsolete.values(), ledger.overdrafts.bytes_by_key]
+    counters = sum(len(rule.accounts) for rule in ledger.table.by_pattern.values())
+    counters += sum(map(len, ledger.obsolete.values())) + len(ledger.overdrafts.bytes_by_key)
     return Footprint(
         keys=index.live_bytes + len(index) * _event_bytes(revision) + leased_bytes,
         old_versions=index.history_bytes(revision) + store.pruned_bytes,
         deleted_keys=index.deleted_bytes,
         leases=len(applier.lessor) * LEASE_BYTES,
         users_and_roles=applier.auth.memory_bytes,
-        quota_counters=sum(
-            # The newest name stands for all of them.
-            len(named) * (ACCOUNT_BYTES + len(next(reversed(named), b"")))
-            for named in counters
-        ),
+        quota_counters=counters * ACCOUNT_BYTES + ledger.prefix_bytes + ledger.overdrafts.key_bytes,
     )
 
 

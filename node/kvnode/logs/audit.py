@@ -78,14 +78,15 @@ class AuditLog:
     Args:
         path: ``-`` for standard error.
         when_full: What to do with requests that can't be recorded.
+        memory_bytes: The member's limit; 0 means the container's.
 
     Raises:
         OSError: The file can't be written.
     """
 
-    def __init__(self, path: str, when_full: AuditWhenFull) -> None:
+    def __init__(self, path: str, when_full: AuditWhenFull, memory_bytes: int = 0) -> None:
         self._path = path
-        self._limit_bytes = min(LIMIT_BYTES, memory_limit_bytes() // 16)
+        self._limit_bytes = min(LIMIT_BYTES, (memory_bytes or memory_limit_bytes()) // 16)
         self._refuses = when_full is AuditWhenFull.REFUSE
         #: By method, the request fields to write.
         self.shown_fields: dict[str, Container[str]] = {}
@@ -112,7 +113,7 @@ class AuditLog:
         if not config.audit_log:
             return None
         try:
-            return cls(config.audit_log, config.audit_log_when_full)
+            return cls(config.audit_log, config.audit_log_when_full, config.memory_limit_bytes)
         except OSError as error:
             raise StartError(
                 f"cannot write the audit log {config.audit_log}: {error.strerror} (--audit-log)",

@@ -87,15 +87,16 @@ class KeyBlocks:
     def __len__(self) -> int:
         return self._count
 
-    @property
-    def memory_bytes(self) -> int:
+    def memory_bytes(self, long_key_bytes: int = 0) -> int:
+        """A block's first key is held twice.  It counts as an average one, but most long keys are first."""
         if not self._count:
             return 0
         blocks = sum([len(group.blocks) for group in self._groups])
         return (
             self._record_bytes
             + 4 * self._count
-            + blocks * (_BLOCK_OVERHEAD_BYTES + self._record_bytes // self._count)
+            + blocks * _BLOCK_OVERHEAD_BYTES
+            + max(blocks * (self._record_bytes // self._count), long_key_bytes)
             + (len(self._groups) - 1) * 2 * _HINTS
         )
 

@@ -116,11 +116,11 @@ class KeyIndex:
     @property
     def live_bytes(self) -> int:
         """The memory of the live keys, without their histories."""
-        return self._live.memory_bytes
+        return self._live.memory_bytes(self.long_key_bytes)
 
     @property
     def deleted_bytes(self) -> int:
-        return self._dead.memory_bytes
+        return self._dead.memory_bytes()
 
     def history_bytes(self, revision: int) -> int:
         """Return the memory of all histories in a store at ``revision``.  Arrays grow ahead of need."""
@@ -287,18 +287,8 @@ class KeyIndex:
             if version:
                 yield key, version
 
-    def count_at(self, start: bytes, stop: bytes | None, revision: int) -> int:
-        """Return how many keys of the range were live at ``revision``.
-
-        At recent revisions it doesn't have to walk the range; see ``known_count_at``.
-        """
-        count = self.known_count_at(start, stop, revision)
-        if count is None:
-            return sum(1 for _ in self.versions_at(start, stop, revision))
-        return count
-
     def known_count_at(self, start: bytes, stop: bytes | None, revision: int) -> int | None:
-        """Return the same as ``count_at``, or None if that needs a walk over the range."""
+        """Return how many keys of the range were live at ``revision``, or None if that needs a walk."""
         # A shortened key compares like the whole one only with shorter bounds.
         if revision < self._flips_complete_since or max(len(start), len(stop or b"")) >= FLIP_KEY_BYTES:
             return None

@@ -25,6 +25,7 @@ from kvnode.auth.caller import Caller
 from kvnode.auth.store import AuthStore
 from kvnode.config.settings import JwtConfig
 from kvnode.server.errors import ExitCode, StartError
+from kvnode.server.memory_limit import memory_limit_bytes
 from kvnode.status import KvError, StatusCode
 
 __all__ = ["JwtTokens", "VerifyOnlyError"]
@@ -39,8 +40,8 @@ _PASSWORD_CLAIM: Final = "kvcluster_password_id"
 #: Shortest secret that RFC 7518 section 3.2 allows for SHA-256.
 _SECRET_BYTES: Final = 32
 
-#: Number of verified tokens to remember, so that not every request needs a signature check.
-_CACHE_COUNT: Final = 10_000
+#: Verified tokens to remember, so that not every request needs a signature check.  Each takes about 1 KiB.
+_CACHE_COUNT: Final = min(10_000, memory_limit_bytes() // 64 // 1024)
 
 _PRIVATE_KEYS: Final[dict[str, tuple[type, ...]]] = {
     "RS": (RSAPrivateKey,),

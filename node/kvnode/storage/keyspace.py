@@ -45,7 +45,6 @@ __all__ = [
     "REMOVED_PREFIX",
     "REVISION_PREFIX",
     "ROLE_PREFIX",
-    "STATE_PREFIXES",
     "USER_PREFIX",
     "alarm_key",
     "id_of_key",
@@ -87,17 +86,6 @@ REMOVED_PREFIX: Final = b"g"
 ALARM_PREFIX: Final = b"a"
 USER_PREFIX: Final = b"n"
 ROLE_PREFIX: Final = b"o"
-#: In key order.
-STATE_PREFIXES: Final = (
-    ALARM_PREFIX,
-    REMOVED_PREFIX,
-    LEASE_PREFIX,
-    META_PREFIX,
-    USER_PREFIX,
-    ROLE_PREFIX,
-    MEMBER_PREFIX,
-    REVISION_PREFIX,
-)
 
 _TOMBSTONE: Final = b"t"
 _ID: Final = struct.Struct(">cQ")

@@ -7,6 +7,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
 from kvnode.api.load.client_memory import ClientMemory
@@ -36,6 +37,8 @@ POLL_INTERVAL_S: Final = 0.02
 LITTLE_PART: Final = 1 / 16
 #: The memory of a waiting write, besides its request.
 WAITING_BYTES: Final = 2000
+#: The memory of a bucket with a long prefix.  All may take 1/64 of the memory limit.
+BUCKET_BYTES: Final = 2000
 #: Kubernetes updates this key before each compaction.
 _COMPACTION_KEY: Final = b"compact_rev_key"
 
@@ -130,12 +133,20 @@ class QuotaGuard:
         """Return the bucket of a rule that has a rate, with the writes of other members so far."""
         bucket = self._buckets.get((rule, prefix, rule.rate))
         if bucket is None:
+            self._make_room()
             bucket = self._buckets[rule, prefix, rule.rate] = Bucket(prefix, rule.rate)
         if remote_bytes := rule.remote_bytes.pop(prefix, 0):
             bucket.charge(None, remote_bytes, self.now_s())
         if rule.message.report_only:
             bucket.forgive(self.now_s())
         return bucket
+
+    def _make_room(self) -> None:
+        """A client may write to ever new children.  Forgive those that owe the least."""
+        buckets, most = self._buckets, self._member.memory.limit_bytes // 64 // BUCKET_BYTES
+        if len(buckets) >= most + len(self._with_queues):
+            kept = nlargest(most // 2, buckets, key=lambda name: buckets[name].debt_s(0))
+            self._buckets = {name: buckets[name] for name in (*kept, *self._with_queues)}
 
     def note_queue(self, rule: Rule, prefix: bytes) -> None:
         self._with_queues.add((rule, prefix, rule.rate))

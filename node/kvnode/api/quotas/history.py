@@ -28,7 +28,8 @@ FULL_PART: Final = 0.85
 RECORD_BYTES: Final = 32
 #: The part of the room that a refused prefix may still use for new keys, and again for updates.
 ALLOWANCE_PART: Final = 1 / 16
-MAX_PREFIXES: Final = 10_000
+#: These take about a megabyte.  Only the largest can be refused.
+MAX_PREFIXES: Final = 2000
 
 
 class HistorySizes:

@@ -7,17 +7,20 @@ decide from its own state whose turn it is.  Waiting needs neither polling nor t
 All callers that wait under one prefix share one watch and one queue.  So a change under the prefix costs the
 same, no matter how many callers wait.
 
-A name may be a prefix of all keys, and no budget counts a queue.  So it keeps only the oldest keys in memory,
-and reads the prefix again once those are gone.
+A name may be a prefix of all keys.  So a queue remembers only the oldest keys, long ones by their digest, and
+reads the prefix again once those are gone.  Its memory counts as a watch of the client that waited first.
 """
 
 from __future__ import annotations
 
 import asyncio
+from functools import partial
+from hashlib import blake2b
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Final
 
 from kvnode.api.catch_up import CatchUp
+from kvnode.api.load.client_memory import ClientMemory
 from kvnode.base.scheduler import Priority, Work, this_scheduler
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.mvcc.errors import CompactedError, UnloadedError
@@ -36,6 +39,9 @@ __all__ = ["Contenders"]
 FEW_KEYS: Final = 16
 #: This limits both the memory, to 4 bytes for each key, and the reading, to 64 keys for each deletion.
 KEPT_ONE_IN: Final = 64
+#: The memory of a queue without its keys and its name, and of one key.
+QUEUE_BYTES: Final = 3000
+KEY_BYTES: Final = 300
 #: While a snapshot replaces the state, a queue tries to read its keys this often.
 RETRY_S: Final = 0.05
 
@@ -46,23 +52,27 @@ class Contenders:
     def __init__(self, member: MemberPort) -> None:
         self._member = member
         self._catch_up = CatchUp(member)
+        self._memory = ClientMemory(member.memory.watches)
         self._queues: dict[bytes, _Queue] = {}
 
     def __len__(self) -> int:
         """The number of queues."""
         return len(self._queues)
 
-    async def turn(self, prefix: bytes, key: bytes, create_revision: int) -> bool:
+    async def turn(self, prefix: bytes, key: bytes, create_revision: int, client: bytes = b"") -> bool:
         """Wait until no key under ``prefix`` is older than ``key``.
 
         Local state must have reached ``create_revision``.
 
         Returns:
             False if the key that was created at this revision is deleted, so that its turn will never come.
+
+        Raises:
+            MemoryBudgetError: There is no room for another queue.
         """
         queue = self._queues.get(prefix)
         if queue is None:
-            queue = self._queues[prefix] = _Queue(self._member, prefix)
+            queue = self._queues[prefix] = _Queue(self._member, prefix, self._memory, client)
             self._catch_up.stream_opened()
         waiter = queue.enter(key, create_revision)
         try:
@@ -78,15 +88,18 @@ class Contenders:
 class _Queue:
     """The keys under one prefix, and the callers who wait for theirs to become the oldest."""
 
-    def __init__(self, member: MemberPort, prefix: bytes) -> None:
+    def __init__(self, member: MemberPort, prefix: bytes, memory: ClientMemory, client: bytes) -> None:
         self._member = member
+        self._charge = partial(memory.add, client)
+        #: How many keys are paid for.
+        self._paid_keys = FEW_KEYS
+        self._own_bytes = QUEUE_BYTES + 2 * len(prefix)
+        memory.take(client, self._own_bytes + FEW_KEYS * KEY_BYTES, "wait for fewer locks at a time")
         self._prefix = prefix
         self._loop = asyncio.get_running_loop()
         #: Create revision of the oldest keys, and whether there may be newer ones.
         self._created: dict[bytes, int] = {}
         self._has_more = False
-        #: How many keys the prefix had when it was read.
-        self._count = 0
         #: A heap of (create revision, key).  Deleted keys are removed when they reach the front.
         self._order: list[tuple[int, bytes]] = []
         #: The callers that wait, by the create revision of their key, and by their key.
@@ -122,6 +135,7 @@ class _Queue:
             del self._by_key[key]
 
     def close(self) -> None:
+        self._charge(-self._own_bytes - self._paid_keys * KEY_BYTES)
         self._loading.cancel()
         if self._watcher is not None:
             self._member.hub.cancel(self._watcher)
@@ -136,10 +150,10 @@ class _Queue:
             self._begin()
             return True
         for event in batch.events:
-            key = event.key
+            key = _short(event.key)
             if event.is_deletion:
                 self._created.pop(key, None)
-                self._lose(key, event.mod_revision)
+                self._lose(event.key, event.mod_revision)
             elif key not in self._created and not self._has_more:
                 self._has_more = len(self._created) >= self._most_keys()
                 if not self._has_more:
@@ -161,7 +175,14 @@ class _Queue:
         self._loading = this_scheduler().start(self._load(), Priority.CLIENT)
 
     def _most_keys(self) -> int:
-        return max(FEW_KEYS, 2 * len(self._waiters), self._count // KEPT_ONE_IN)
+        return max(self._paid_keys, 2 * len(self._waiters))  # a waiting call pays for its two
+
+    def _pay_for(self, count: int) -> None:
+        """Keep more of a long queue, as far as memory allows."""
+        room_keys = self._member.memory.watches.room_bytes // 4 // KEY_BYTES
+        more = max(0, min(count // KEPT_ONE_IN - self._paid_keys, room_keys))
+        self._paid_keys += more
+        self._charge(more * KEY_BYTES)
 
     def _load(self) -> Steps[None]:
         """Read the oldest keys at the current revision, then watch what comes after it."""
@@ -173,13 +194,14 @@ class _Queue:
             while True:
                 try:
                     store = view.check()
-                    self._count = store.index.count(self._prefix, end)
+                    self._pay_for(0 if most else store.index.count(self._prefix, end))
                 except (CompactedError, UnloadedError):
                     self._loading = self._loop.call_later(RETRY_S, self._begin)
                     return
                 versions, last = store.index.slice_at(start, end, view.revision, RECORDS_PER_STEP)
-                oldest += [(facts_of(store, key, packed)[0], key) for key, packed in versions]
+                oldest += [(facts_of(store, key, packed)[0], _short(key)) for key, packed in versions]
                 found += len(versions)
+                del versions  # many queues may be loading
                 most = most or self._most_keys()  # if it grew, a dropped key could be older than a kept one
                 if last is None or len(oldest) > 2 * most:
                     oldest = sorted(oldest)[:most]
@@ -224,3 +246,7 @@ class _Queue:
                     waiter.set_result(True)
         elif self._has_more:
             self._begin()
+
+
+def _short(key: bytes) -> bytes:
+    return key if len(key) < 64 else blake2b(key).digest()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import cast
@@ -53,13 +53,10 @@ def _random_lease_id() -> int:
 class LeaseService:
     """etcdserverpb.Lease."""
 
-    def __init__(
-        self, gate: Gate, streams: Streams, *, new_lease_id: Callable[[], int] = _random_lease_id
-    ) -> None:
+    def __init__(self, gate: Gate, streams: Streams) -> None:
         self._gate = gate
         self._member = gate.member
         self._streams = streams
-        self._new_lease_id = new_lease_id
 
     def rpcs(self) -> Sequence[Rpc]:
         unary, user = self._gate.unary, partial(Policy, Access.ANY_USER, Token.LOCAL)
@@ -78,7 +75,7 @@ class LeaseService:
         check_ttl(request.TTL)
         request.TTL = max(request.TTL, self._member.config.min_lease_ttl_s)
         if request.ID == 0:
-            request.ID = self._new_lease_id()
+            request.ID = _random_lease_id()
         write = AwaitedWrite(self._gate, call, CommandKind.LEASE_GRANT, request.SerializeToString(), None, [])
         return cast(LeaseGrantResponse, await write.response())
 

@@ -151,8 +151,9 @@ class Queueing:
         """
         if place.is_alone:
             return True
+        client = self._gate.flow(call).client
         try:
-            if not await self.contenders.turn(place.prefix, place.key, place.create_revision):
+            if not await _step(self.contenders.turn(place.prefix, place.key, place.create_revision, client)):
                 return False
             found = await self.read(RangeRequest(key=place.key, keys_only=True), call)
         except (asyncio.CancelledError, RpcError):

@@ -63,6 +63,8 @@ class Ledger:
         self.is_on = self._saved_revision > 0
         #: By pattern, the accounts that count no more but are still stored.  Their rule has no stored cursor.
         self.obsolete: dict[bytes, dict[bytes, Account]] = {}
+        #: The prefixes of all accounts, also obsolete ones.
+        self.prefix_bytes = 0
         self.overdrafts = Overdrafts(_OVERDRAFT_PREFIX)
         #: Compiled code reads this faster than an attribute of ``overdrafts``.
         self._overdrawn: dict[bytes, int] = self.overdrafts.bytes_by_key
@@ -125,7 +127,9 @@ class Ledger:
         """
         accounts = self.obsolete[pattern]
         while accounts and limit > 0:
-            batch.delete(_account_key(pattern, accounts.popitem()[0]))
+            prefix = accounts.popitem()[0]
+            self.prefix_bytes -= len(prefix)
+            batch.delete(_account_key(pattern, prefix))
             limit -= 1
             if limit % ITEMS_PER_STEP == 0:
                 yield None
@@ -172,6 +176,7 @@ class Ledger:
             if prefix is None:
                 return
             account = rule.accounts[prefix] = Account(prefix)
+            self.prefix_bytes += len(prefix)
         account.keys += keys
         account.size_bytes += size_bytes
         if account.is_saved:
@@ -189,6 +194,7 @@ class Ledger:
             else:
                 batch.delete(key)
                 rule.close_account(account)
+                self.prefix_bytes -= len(account.prefix)
             if self._unsaved and len(self._unsaved) % ITEMS_PER_STEP == 0:
                 yield None
         self._unsaved_bytes = 0
@@ -203,6 +209,7 @@ class Ledger:
         for key, value in engine.iterate(_ACCOUNT_PREFIX, prefix_end(_ACCOUNT_PREFIX)):
             end = start + int.from_bytes(key[start - 2 : start], "big")
             account = Account(key[end:], *_ACCOUNT.unpack(value))
+            self.prefix_bytes += len(account.prefix)
             rule = rules.get(key[start:end])
             if rule is None or rule.cursor == b"":
                 self.obsolete.setdefault(key[start:end], {})[account.prefix] = account

@@ -26,11 +26,13 @@ class Overdrafts:
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
         self.bytes_by_key: dict[bytes, int] = {}
+        self.key_bytes = 0
         self.unsaved: set[bytes] = set()
 
     def load(self, engine: ReadView) -> None:
         for key, value in engine.iterate(self._prefix, prefix_end(self._prefix)):
             self.bytes_by_key[key[len(self._prefix) :]] = int.from_bytes(value, "big")
+        self.key_bytes = sum(map(len, self.bytes_by_key))
 
     def of(self, key: bytes) -> int:
         return self.bytes_by_key.get(key, 0)
@@ -44,14 +46,17 @@ class Overdrafts:
 
     def add(self, key: bytes, size_bytes: int) -> None:
         """A negative size pays an overdraft back."""
+        count = len(self.bytes_by_key)
         self.bytes_by_key[key] = self.of(key) + size_bytes
         if self.bytes_by_key[key] <= 0:
             del self.bytes_by_key[key]
+        self.key_bytes += (len(self.bytes_by_key) - count) * len(key)
         self.unsaved.add(key)
 
     def clear(self) -> None:
         self.unsaved.update(self.bytes_by_key)
         self.bytes_by_key.clear()
+        self.key_bytes = 0
 
     def save(self, batch: WriteBatch) -> Steps[None]:
         unsaved, self.unsaved = self.unsaved, set()
