@@ -425,6 +425,21 @@ async def test_a_replacement_that_the_quorum_does_not_allow_in_time_is_refused()
     ]
 
 
+async def test_a_requested_replacement_does_not_hold_up_the_repair_that_it_waits_for() -> None:
+    world = await World.founded(17)
+    pod, live = world.kube.find(PODS, NAMESPACE, "demo-2"), world.kube.find(CLUSTERS, NAMESPACE, NAME)
+    world._stop(pod["metadata"]["uid"])
+    world.disks[world.claim_of(pod)["metadata"]["uid"]] = None
+    request = {"kvcluster.dev/replace-member": "demo-1"}
+    world.kube.update(CLUSTERS, live, lambda one: one["metadata"]["annotations"].update(request))
+    begun_s = world.now_s
+    await world.settle()
+    assert world.now_s - begun_s < 200
+    assert refusals(world) == [
+        "kvcluster.dev/replace-member=demo-1 is refused: demo-2 has to be replaced first"
+    ]
+
+
 async def test_a_refused_replacement_is_reported_once_for_each_request() -> None:
     world = World(19, replicas=1)
     await world.settle()

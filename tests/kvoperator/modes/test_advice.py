@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from kvnode.server.cluster import bootstrap
 from kvnode.status import ReasonCode
-from kvoperator.clients.kube import CLAIMS, EVENTS, PODS, SERVICES
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SERVICES
 from kvoperator.clients.member import MemberReport
 from kvoperator.model import names
 from kvtest.members.local_member import local_config
@@ -13,7 +13,7 @@ from kvtest.operator import drills
 from kvtest.operator.advice import await_advice, follow_to_outcome, remedies, run
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.follower import FOLLOW
-from kvtest.operator.mistakes import annotate, scale_stateful_set, settled, turns
+from kvtest.operator.mistakes import annotate, scale_stateful_set, settled, the_cluster, turns
 from kvtest.operator.seeds import sampled
 from kvtest.operator.site import Site
 from kvtest.operator.world import HANGING_VERSION, NAMESPACE, FakeMembers, World
@@ -119,6 +119,21 @@ async def test_an_odd_volume_does_not_hide_that_the_disks_are_blank(odd: str, ba
     assert ("No known member uses data-demo-2" in world.condition("Ready")["message"]) == (
         odd != "unlabelled"
     )
+    await follow_to_outcome(world, remedy)
+
+
+async def test_the_only_volume_with_data_has_lost_its_label_and_the_status_is_gone() -> None:
+    world = await Site.founded(1)
+    claim = world.kube.find(CLAIMS, NAMESPACE, "data-demo-2")
+    disk = world.disks[uid := claim["metadata"]["uid"]]
+    world.wipe_disks()
+    world.disks[uid] = disk
+    world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["labels"].pop(names.LABEL_CLUSTER_UID))
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.pop("status"))
+    scale_stateful_set(world, 2)
+    (remedy,) = await await_advice(world, "QuorumLost")
+    assert any("kubectl label pvc data-demo-2" in line for line in world.log)
+    assert remedy["outcome"] == "MayLoseWrites"
     await follow_to_outcome(world, remedy)
 
 

@@ -46,8 +46,10 @@ def remedies(world: World) -> list[dict[str, str]]:
 async def await_advice(world: World, reason: str) -> list[dict[str, str]]:
     for _ in range(60):
         await turns(world, 1, seconds=5)
-        if world.condition("Ready").get("reason") == reason and remedies(world):
-            return remedies(world)
+        if world.condition("Ready").get("reason") == reason and (found := remedies(world)):
+            if not found[0]["command"].startswith("kubectl label"):
+                return found
+            run(world, found[0])  # it only lets the operator look into one more volume
     raise InvariantError(f"no advice for {reason}: {world.describe()}")
 
 
@@ -81,6 +83,8 @@ def run(world: World, remedy: Mapping[str, str]) -> None:
                 _patch(world, {"metadata": {"annotations": {key: value or None}}})
             case ["kubectl", "patch", "kvcluster", "demo", "--type=merge", "-p", patch]:
                 _patch(world, json.loads(patch))
+            case ["kubectl", "label", "pvc", name, label]:
+                _label(world, name, *label.split("="))
             case ["kubectl", "scale", "kvcluster", "demo", replicas]:
                 world.set_replicas(int(replicas.removeprefix("--replicas=")))
             case ["kubectl", "delete", *words]:
@@ -113,6 +117,11 @@ def remove_member(world: World, member_id: int) -> bool:
 
 def _patch(world: World, patch: Mapping[str, Any]) -> None:
     world.kube.update(CLUSTERS, the_cluster(world), lambda live: live.update(_merged(live, patch)))
+
+
+def _label(world: World, name: str, key: str, value: str) -> None:
+    if claim := world.kube.find(CLAIMS, NAMESPACE, name):
+        world.kube.update(CLAIMS, claim, lambda live: live["metadata"]["labels"].update({key: value}))
 
 
 def _merged(live: Any, patch: Any) -> Any:

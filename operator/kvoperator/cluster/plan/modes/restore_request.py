@@ -16,7 +16,7 @@ from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
-from kvoperator.model.names import ANNOTATION_RESTORE
+from kvoperator.model.names import ANNOTATION_RESTORE, LABEL_CLUSTER_UID
 from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, hex_id
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import Failure, Phase, RestoreRequest, before_archive, in_gap, parse_request
@@ -116,6 +116,13 @@ def report_lost_volumes(context: Context) -> Decision | None:
 def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decision:
     spec, observed = context.spec, context.observed
     problem = "the members' volumes are empty, so there is no member to recover from"
+    ids = {observed.status.cluster_id, *(claim.cluster_id for claim in context.own_claims)} - {None}
+    for claim in observed.claims:
+        if claim not in used and claim.cluster_uid is None and claim.cluster_id in ids:
+            problem += f". But {claim.name} has lost its label, and may have the data"
+            label = f"kubectl label pvc {claim.name} {LABEL_CLUSTER_UID}={observed.uid}"
+            remedy = Remedy("To start its member", f"{label} -n {observed.namespace}")
+            return wait(problem, remedy, reason=Reason.VOLUMES_MISSING)
     if others := ", ".join(claim.name for claim in observed.claims if claim not in used):
         problem += f". No known member uses {others}. The following deletes any data that is left there"
     in_the_way = [claim for claim in observed.claims if claim not in used or claim not in context.own_claims]

@@ -92,11 +92,7 @@ def refuse(context: Context, request: Request, why: str) -> Decision:
     )
 
 
-def give_up(context: Context, annotation: str, operation: Operation) -> Decision:
-    """Drop an accepted request that the members didn't allow in time, and tell the user."""
-    waited_s = operation.deadline_s - operation.started_s
-    message = (
-        f"{annotation}={context.pod_name(operation.ordinal)} timed out: for {waited_s:.0f} s, too few other "
-        "members were healthy"
-    )
+def give_up(context: Context, annotation: str, ordinal: int, why: str) -> Decision:
+    """Drop an accepted request that the members don't allow, and tell the user."""
+    message = f"{annotation}={context.pod_name(ordinal)} {why}"
     return act(ConsumeAnnotation(name=annotation, value=None, refusal=message), message, operation=None)

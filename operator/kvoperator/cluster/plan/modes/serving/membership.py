@@ -283,8 +283,8 @@ def shrink(context: Context) -> Decision | None:
         problem = (
             f"{context.pod_name(extra[0])} can't be removed: too few other voters are known to be healthy"
         )
-        waiting = foreign_member_problem(context) or wait(problem)
-        return replace(waiting, reason=Reason.SCALING_IN, operation=operation)
+        waiting = foreign_member_problem(context) or wait(problem, reason=Reason.SCALING_IN)
+        return replace(waiting, operation=operation)
     member, name = view.by_ordinal[ordinal], context.pod_name(ordinal)
     operation = continue_operation(
         context, OperationType.SCALE_IN, ordinal, Step.REMOVE_MEMBER, member_id=member.id

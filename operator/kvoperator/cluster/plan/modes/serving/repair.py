@@ -103,8 +103,8 @@ def repair(context: Context) -> Decision | None:
     if operation is not None and operation.step is Step.REQUESTED:
         member = context.view.by_ordinal.get(operation.ordinal)
         if member is not None and member.id == operation.member_id:
-            if context.now_s >= operation.deadline_s:
-                return give_up(context, ANNOTATION_REPLACE_MEMBER, operation)
+            if why := _why_hopeless(context, operation, member):
+                return give_up(context, ANNOTATION_REPLACE_MEMBER, operation.ordinal, why)
             return _remove(context, Fault(ordinal=operation.ordinal, why="requested"), member)
     if context.spec.repair_mode is RepairMode.MANUAL:
         return None
@@ -116,6 +116,17 @@ def repair(context: Context) -> Decision | None:
         if fault.ordinal < context.spec.replicas:
             return _remove(context, fault, member)
     return None
+
+
+def _why_hopeless(context: Context, request: Operation, member: MemberView) -> str:
+    """A request must not wait for a member whose own replacement waits behind it."""
+    if context.now_s >= request.deadline_s:
+        waited_s = request.deadline_s - request.started_s
+        return f"timed out: for {waited_s:.0f} s, too few other members were healthy"
+    lost = [one.ordinal for one in faults(context) if one.ordinal != request.ordinal and not one.still_serves]
+    if lost and not can_remove(member.id, context.view.voter_ids, context.view.healthy_ids):
+        return f"is refused: {context.pod_name(lost[0])} has to be replaced first"
+    return ""
 
 
 def correct_peer_url(context: Context) -> Decision | None:
