@@ -1,12 +1,14 @@
 """A client gives up on a lock, and asks again with the same lease."""
 
 import asyncio
+import tracemalloc
 from types import SimpleNamespace
 
 import pytest
 from kvnode.api.load.window import Slot
 from kvnode.api.services.lease import LeaseService
 from kvnode.api.services.queueing import Place, Queueing
+from kvnode.pb.rpc_pb2 import RangeRequest
 from kvtest.members.served_member import ServedMember, until
 from kvtest.members.shifted import up
 
@@ -50,6 +52,36 @@ async def test_a_cancelled_attempt_does_not_release_the_next(served: ServedMembe
     assert served.member.applier.store.index.latest(place.key)
     # A delayed attempt writes nothing, because the next one might go through another member.
     assert place.create_revision == up(2 if is_delayed else 4)
+
+
+async def test_retries_wait_for_all_withdrawals_at_once(served: ServedMember) -> None:
+    queueing, stall = new_queueing(served), asyncio.Event()
+    lease_id = await queueing.lease(0, new_call())
+    for _ in range(100):
+        queueing._begin(b"lock/%x" % lease_id, stall.wait())
+    tracemalloc.start()
+    try:
+        retries = [
+            asyncio.create_task(queueing.enqueue(b"lock/", lease_id, None, new_call())) for _ in range(100)
+        ]
+        await asyncio.sleep(0)
+        assert tracemalloc.get_traced_memory()[0] < 100 * 8000
+    finally:
+        tracemalloc.stop()
+    assert not any(each.done() for each in retries)
+    stall.set()
+    assert sum(place.is_new for place in await asyncio.gather(*retries)) == 1
+
+
+@pytest.mark.parametrize("value", [None, b"small"], ids=["lock", "campaign"])
+async def test_a_place_holds_no_copy_of_its_keys_value(served: ServedMember, value: bytes | None) -> None:
+    queueing, call = new_queueing(served), new_call()
+    lease_id = await queueing.lease(0, call)
+    await queueing.enqueue(b"lock/", lease_id, bytes(100_000), call)
+    place = await queueing.enqueue(b"lock/", lease_id, value, call)
+    assert place.response.ByteSize() < 100
+    (pair,) = (await queueing.read(RangeRequest(key=place.key), call)).kvs
+    assert (pair.value, pair.version, pair.lease) == (value or bytes(100_000), 2, lease_id)
 
 
 @pytest.mark.parametrize("value", [None, b"candidate"], ids=["lock", "campaign"])

@@ -74,15 +74,12 @@ class FieldsPrinter(Printer):
                 self._kv(event.prev_kv, "Prev")
             self._kv(event.kv)
 
-    def lease_granted(self, response: rpc_pb2.LeaseGrantResponse) -> None:
+    def lease_granted(self, response: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveResponse) -> None:
         self._header(response.header)
         self._lease_id("ID", response.ID)
         _field("TTL", response.TTL)
 
-    def lease_renewed(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
-        self._header(response.header)
-        self._lease_id("ID", response.ID)
-        _field("TTL", response.TTL)
+    lease_renewed = lease_granted
 
     def lease_time_to_live(self, response: rpc_pb2.LeaseTimeToLiveResponse, *, with_keys: bool) -> None:
         self._header(response.header)

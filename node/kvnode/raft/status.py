@@ -22,7 +22,6 @@ class ProgressView(NamedTuple):
     """It has responded since the quorum check before the last.  Right after a check, no member has."""
     is_paused: bool
     pending_snapshot: Index
-    inflight_messages: int
 
     @classmethod
     def of(cls, progress: Progress) -> "ProgressView":
@@ -35,7 +34,6 @@ class ProgressView(NamedTuple):
             progress.recent_active or progress.was_active,
             progress.is_paused(),
             progress.pending_snapshot,
-            len(progress.inflights),
         )
 
 

@@ -45,11 +45,6 @@ __all__ = ["LeaseService"]
 _PATH = "/etcdserverpb.Lease/"
 
 
-def _random_lease_id() -> int:
-    """Return a random positive int64.  With 63 random bits, two leases practically never get the same ID."""
-    return random.getrandbits(63) or 1
-
-
 class LeaseService:
     """etcdserverpb.Lease."""
 
@@ -75,7 +70,7 @@ class LeaseService:
         check_ttl(request.TTL)
         request.TTL = max(request.TTL, self._member.config.min_lease_ttl_s)
         if request.ID == 0:
-            request.ID = _random_lease_id()
+            request.ID = random.getrandbits(63) or 1  # two leases practically never get the same
         write = AwaitedWrite(self._gate, call, CommandKind.LEASE_GRANT, request.SerializeToString(), None, [])
         return cast(LeaseGrantResponse, await write.response())
 

@@ -68,7 +68,7 @@ class Place:
     def __init__(self, prefix: bytes, key: bytes, response: TxnResponse) -> None:
         self.prefix = prefix
         self.key = key
-        #: Response to the transaction that took or found the place.
+        #: Response to the transaction that took the place; only the header of one that found it.
         self.response = response
         #: Whether the caller did not have this place before.
         self.is_new = response.succeeded
@@ -90,6 +90,8 @@ class Queueing:
         self._long_ranges = LongRanges(gate)
         #: By key, the tasks that leave a queue after their call has ended.
         self._remaining: dict[bytes, set[asyncio.Task[object]]] = {}
+        #: Set once they have all ended.  If each call waited for each task, memory would grow quadratically.
+        self._left: dict[bytes, asyncio.Event] = {}
 
     async def lease(self, lease_id: int, call: Call) -> int:
         """Return the lease that the request names, or a new one."""
@@ -108,7 +110,7 @@ class Queueing:
             raise RpcError(StatusCode.UNKNOWN, RequestTooLargeError().message)
         key = prefix + b"%x" % lease_id if lease_id >= 0 else prefix + b"-%x" % -lease_id
         put = RequestOp(request_put=PutRequest(key=key, value=value or b"", lease=lease_id))
-        get = RequestOp(request_range=RangeRequest(key=key))
+        get = RequestOp(request_range=RangeRequest(key=key, keys_only=value is None))
         # The count costs nothing, and fails if the caller may not read the queue.
         everyone = RangeRequest(key=prefix, range_end=prefix_end(prefix) or b"\0", count_only=True)
         count = RequestOp(request_range=everyone)
@@ -120,8 +122,8 @@ class Queueing:
 
     async def _take(self, prefix: bytes, key: bytes, request: TxnRequest, call: Call) -> Place:
         # Otherwise this call could find the place of a cancelled one, and fail when that is deleted.
-        while leaving := self._remaining.get(key):
-            await asyncio.wait(leaving)
+        while key in self._remaining:
+            await self._left[key].wait()
         taking = asyncio.create_task(self.txn(request, call))
         try:
             return Place(prefix, key, await asyncio.shield(taking))
@@ -132,12 +134,14 @@ class Queueing:
     async def _adopt(self, place: Place, value: bytes | None, call: Call) -> bool:
         """Take over an earlier call's key.  Return False if it has changed since it was found."""
         found = place.response.responses[0].response_range.kvs[0]
-        put = PutRequest(key=place.key, value=found.value if value is None else value, lease=found.lease)
-        if found.version > 1 and put.value == found.value:
+        place.response = TxnResponse(header=place.response.header)  # no account counts a waiting call's copy
+        if found.version > 1 and value in (None, found.value):
             return True
+        put = PutRequest(key=place.key, value=value or b"", ignore_value=value is None, lease=found.lease)
         request = TxnRequest(
             compare=[_is_written_at(place.key, found.mod_revision)], success=[RequestOp(request_put=put)]
         )
+        del found
         try:
             return (await self.txn(request, call)).succeeded
         except (asyncio.CancelledError, RpcError):
@@ -236,12 +240,14 @@ class Queueing:
     def _begin(self, key: bytes, leaving: Coroutine[object, object, object]) -> None:
         task = asyncio.create_task(leaving)
         self._remaining.setdefault(key, set()).add(task)
+        self._left.setdefault(key, asyncio.Event())
         task.add_done_callback(partial(self._ended, key))
 
     def _ended(self, key: bytes, task: asyncio.Task[object]) -> None:
         self._remaining[key].remove(task)
         if not self._remaining[key]:
             del self._remaining[key]
+            self._left.pop(key).set()
         error = None if task.cancelled() else task.exception()
         if isinstance(error, RpcError):
             log.warning("an abandoned lock or election key may stay until its lease ends: %s", error.message)
