@@ -13,7 +13,6 @@ class SpecError(ValueError):
         super().__init__(f"{field}{found} must be {bound}")
         self.field = field
         self.value = value
-        self.bound = bound
 
 
 class Reader:

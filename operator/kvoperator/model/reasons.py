@@ -143,7 +143,7 @@ class Reason(StrEnum):
         "Adopt it or delete it, with a command in the message.")
     RETAINED_VOLUME = ("RetainedVolume", _BLOCKED, "A removed member's volume blocks a new member.",
         "Delete the volume claim.")
-    VOLUMES_MISSING = ("VolumesMissing", _BLOCKED, "The volumes with the data are gone or empty.",
+    VOLUMES_MISSING = ("VolumesMissing", _BLOCKED, "The volumes with the data are gone, empty or damaged.",
         "Bring the volumes back, or restore a backup.")
 
     # Redundancy

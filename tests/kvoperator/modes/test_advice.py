@@ -116,21 +116,53 @@ async def test_an_odd_volume_does_not_hide_that_the_disks_are_blank(odd: str, ba
         world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["labels"].pop(names.LABEL_CLUSTER_UID))
     (remedy,) = await await_advice(world, "VolumesMissing")
     assert (uid in world.disks, world.swaps) == (True, 0)
-    assert ("No known member uses data-demo-2" in world.condition("Ready")["message"]) == (
+    assert ("No member can start on data-demo-2" in world.condition("Ready")["message"]) == (
         odd != "unlabelled"
     )
     await follow_to_outcome(world, remedy)
 
 
-async def test_the_only_volume_with_data_has_lost_its_label_and_the_status_is_gone() -> None:
+@pytest.mark.parametrize("backup", [AUTO, BACKUP, None], ids=["autoRestore", "backup", "none"])
+@pytest.mark.parametrize("blank", [0, 2])
+async def test_no_volume_is_both_filled_and_intact(blank: int, backup: dict | None) -> None:
+    """The damage may be a passing error of the disk, so only a person gives the volumes up."""
+    world = await Site.founded(1)
+    world.change_spec({"backup": backup})
+    await world.settle()
+    if backup:
+        await drills.back_up(world)
+    uids = [world.kube.find(CLAIMS, NAMESPACE, f"data-demo-{n}")["metadata"]["uid"] for n in range(3)]
+    damaged = {uid: replace(world.disks[uid], is_damaged=True) for uid in uids[blank:]}
+    world.wipe_disks()
+    world.disks |= damaged
+    (remedy,) = await await_advice(world, "VolumesMissing")
+    assert "deletes any data that is left" in world.condition("Ready")["message"]
+    assert (damaged.keys() <= world.disks.keys(), world.swaps) == (True, 0)
+    await follow_to_outcome(world, remedy)
+
+
+async def test_a_member_without_data_is_replaced_by_hand_before_one_that_still_serves() -> None:
+    world = await settled(3)
+    world.change_spec({"repair": {"mode": "Manual"}})
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
+    pod = world.kube.find(PODS, NAMESPACE, "demo-2")
+    world.disks[world.claim_of(pod)["metadata"]["uid"]].is_damaged = True
+    world._stop(pod["metadata"]["uid"])
+    await turns(world, 8, seconds=5)
+    assert "replace-member=demo-2" in (await await_advice(world, "DataLost"))[0]["command"]
+
+
+async def test_the_only_volume_with_data_has_lost_its_label_and_an_old_status_does_not_name_it() -> None:
     world = await Site.founded(1)
     claim = world.kube.find(CLAIMS, NAMESPACE, "data-demo-2")
     disk = world.disks[uid := claim["metadata"]["uid"]]
     world.wipe_disks()
     world.disks[uid] = disk
     world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["labels"].pop(names.LABEL_CLUSTER_UID))
-    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.pop("status"))
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"]["members"].pop())
     scale_stateful_set(world, 2)
+    for _ in range(4):
+        world.run_controllers()
     (remedy,) = await await_advice(world, "QuorumLost")
     assert any("kubectl label pvc data-demo-2" in line for line in world.log)
     assert remedy["outcome"] == "MayLoseWrites"

@@ -103,7 +103,7 @@ async def test_the_other_volumes_outlast_the_survivor_and_the_advice_leads_to_th
     await turns(world, 10, seconds=10)
     assert volumes(world) == kept
     (remedy,) = remedies(world)
-    assert f"{operation}-from=demo-{2 * deleted}" in remedy["command"]
+    assert f"{operation}-from=demo-2" in remedy["command"]
     run(world, remedy)
     await world.settle()
 

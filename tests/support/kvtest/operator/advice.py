@@ -46,10 +46,10 @@ def remedies(world: World) -> list[dict[str, str]]:
 async def await_advice(world: World, reason: str) -> list[dict[str, str]]:
     for _ in range(60):
         await turns(world, 1, seconds=5)
-        if world.condition("Ready").get("reason") == reason and (found := remedies(world)):
-            if not found[0]["command"].startswith("kubectl label"):
-                return found
+        if (found := remedies(world)) and found[0]["command"].startswith("kubectl label"):
             run(world, found[0])  # it only lets the operator look into one more volume
+        elif found and world.condition("Ready").get("reason") == reason:
+            return found
     raise InvariantError(f"no advice for {reason}: {world.describe()}")
 
 

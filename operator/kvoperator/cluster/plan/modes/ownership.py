@@ -118,7 +118,8 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
             problem = (
                 f"{what} {name} exists, and this KVCluster doesn't own it. Give the cluster another name"
             )
-            remedy = by_deleting(observed, "Or, if nothing needs that object", f"{what.lower()}/{name}")
+            lost = "its pods and volumes" if kind is ChildKind.STATEFUL_SET else "that object"
+            remedy = by_deleting(observed, f"Or, if nothing needs {lost}", f"{what.lower()}/{name}")
             return wait(problem, remedy, reason=Reason.NAME_TAKEN)
     return None
 

@@ -17,7 +17,7 @@ from kvoperator.model.advice import Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
 from kvoperator.model.names import ANNOTATION_RESTORE, LABEL_CLUSTER_UID
-from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, hex_id
+from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import Failure, Phase, RestoreRequest, before_archive, in_gap, parse_request
 from kvoperator.model.status import from_timestamp
@@ -105,26 +105,32 @@ def report_lost_volumes(context: Context) -> Decision | None:
     """Advise a deletion only if the members report empty volumes: claims that lost their marks look new."""
     spec, observed = context.spec, context.observed
     used = [claim for claim in observed.claims if not _is_left_over(context, claim)]
-    if not _seems_empty(context, used):
+    has_first = observed.claim(0) in used or _has_exited(observed.pod(0), ExitCode.DATA_DAMAGED)
+    if not (has_first and _seems_empty(context, used)):
         return None
     is_proven = all(_is_empty(context, claim) for claim in used)
     if is_following(spec.follow, observed.status):
         return _advise_standby(context, is_proven=is_proven and len(used) == len(observed.claims))
-    return _advise_new_start(context, used) if is_proven else None
+    return (_advise_label(context, used) or _advise_new_start(context, used)) if is_proven else None
+
+
+def _advise_label(context: Context, used: Sequence[ObservedClaim]) -> Decision | None:
+    observed = context.observed
+    ids = {observed.status.cluster_id, *(claim.cluster_id for claim in context.own_claims)} - {None}
+    for claim in observed.claims:
+        if claim not in used and claim.cluster_uid is None and claim.cluster_id in ids:
+            problem = f"only {claim.name} may still have the data, but it has lost its label"
+            label = f"kubectl label pvc {claim.name} {LABEL_CLUSTER_UID}={observed.uid}"
+            remedy = Remedy("To start its member", f"{label} -n {observed.namespace}")
+            return wait(problem, remedy, reason=Reason.VOLUMES_MISSING)
+    return None
 
 
 def _advise_new_start(context: Context, used: Sequence[ObservedClaim]) -> Decision:
     spec, observed = context.spec, context.observed
-    problem = "the members' volumes are empty, so there is no member to recover from"
-    ids = {observed.status.cluster_id, *(claim.cluster_id for claim in context.own_claims)} - {None}
-    for claim in observed.claims:
-        if claim not in used and claim.cluster_uid is None and claim.cluster_id in ids:
-            problem += f". But {claim.name} has lost its label, and may have the data"
-            label = f"kubectl label pvc {claim.name} {LABEL_CLUSTER_UID}={observed.uid}"
-            remedy = Remedy("To start its member", f"{label} -n {observed.namespace}")
-            return wait(problem, remedy, reason=Reason.VOLUMES_MISSING)
+    problem = "the members' volumes are empty or unusable, so there is no member to recover from"
     if others := ", ".join(claim.name for claim in observed.claims if claim not in used):
-        problem += f". No known member uses {others}. The following deletes any data that is left there"
+        problem += f". No member can start on {others}. The following deletes any data that is left there"
     in_the_way = [claim for claim in observed.claims if claim not in used or claim not in context.own_claims]
     # A cluster without an ID may never have served, so perhaps it has no backup.
     if spec.backup and observed.status.cluster_id and (in_the_way or not spec.backup.restores_itself):
@@ -162,11 +168,15 @@ def _advise_standby(context: Context, *, is_proven: bool) -> Decision:
 
 
 def _is_left_over(context: Context, claim: ObservedClaim) -> bool:
-    """Whether the volume is a removed member's, or lacks the cluster's label and so never gets a pod."""
+    """Whether the volume is damaged, is a removed member's, or never gets a pod for lack of its label."""
     pod, workload = context.observed.pod(claim.ordinal), context.observed.workload
     if pod is not None:
-        return not pod.is_running and pod.last_exit is not None and pod.last_exit.code == ExitCode.REMOVED
+        return _has_exited(pod, ExitCode.REMOVED, ExitCode.DATA_DAMAGED)
     return claim not in context.own_claims and workload is not None and claim.ordinal >= workload.replicas
+
+
+def _has_exited(pod: ObservedPod | None, *codes: ExitCode) -> bool:
+    return bool(pod and not pod.is_running and pod.last_exit and pod.last_exit.code in codes)
 
 
 def _is_empty(context: Context, claim: ObservedClaim) -> bool:
@@ -181,7 +191,7 @@ def _seems_empty(context: Context, claims: Sequence[ObservedClaim]) -> bool:
     return (
         context.unavailable_s >= START_S
         and not observed.statuses
-        and observed.claim(0) in claims
+        and observed.claim(0) is not None
         and not any(claim.is_terminating for claim in observed.claims)
         and all(claim in new or _is_empty(context, claim) for claim in claims)
         # A backup tool may be filling the volumes.

@@ -207,7 +207,7 @@ def _refused_writes(observed: Observed) -> Verdict | None:
 
 
 def _lost_data(context: Context) -> Verdict | None:
-    if not (lost := faults(context)):
+    if not (lost := sorted(faults(context), key=lambda fault: fault.still_serves)):
         return None
     observed = context.observed
     problem = "; ".join(f"{context.pod_name(fault.ordinal)}: {fault.why}" for fault in lost)
