@@ -7,11 +7,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from kvtest.e2e.reads import read
+
 JsonObject = dict[str, Any]
 Value = TypeVar("Value")
 
 POLL_S = 0.5
-"""A kubectl call costs some 80 ms of CPU time. More frequent calls would slow down the cluster."""
+"""A probe that runs kubectl costs some 80 ms of CPU time. More frequent calls would slow down the cluster."""
 
 
 class CommandFailedError(AssertionError):
@@ -33,17 +35,20 @@ class Kubernetes:
         return run(command, stdin=stdin, timeout_s=timeout_s)
 
     def get(self, kind: str, name: str) -> JsonObject:
-        parsed: JsonObject = json.loads(self.kubectl("get", kind, name, "-o", "json"))
-        return parsed
+        return read(self.namespace, kind, name) or json.loads(self.kubectl("get", kind, name, "-o", "json"))
 
     def find(self, kind: str, name: str) -> JsonObject | None:
         """Return one object, None if it does not exist."""
+        if (found := read(self.namespace, kind, name)) is not None:
+            return found or None
         text = self.kubectl("get", kind, name, "-o", "json", "--ignore-not-found")
         return json.loads(text) if text else None
 
     def list(self, kind: str, selector: str = "") -> list[JsonObject]:
-        text = self.kubectl("get", kind, "-o", "json", *(("-l", selector) if selector else ()))
-        items: list[JsonObject] = json.loads(text)["items"]
+        found = read(self.namespace, kind, selector=selector) or json.loads(
+            self.kubectl("get", kind, "-o", "json", *(("-l", selector) if selector else ()))
+        )
+        items: list[JsonObject] = found["items"]
         return items
 
     def apply(self, *objects: Mapping[str, object]) -> None:
