@@ -34,6 +34,8 @@ async def test_a_cancelled_attempt_does_not_release_the_next(served: ServedMembe
     queueing = new_queueing(served)
     lease_id = await queueing.lease(0, call)
 
+    await until(lambda: not gate.admission._has_timer)
+    gate.admission._has_timer = True  # so none starts, which would open the window again
     writes = gate.admission.writes
     limit_us, writes.limit_us = writes.limit_us, 0 if is_delayed else writes.limit_us
     if is_delayed:  # a connection that has a request waiting gets nothing from the reserve
