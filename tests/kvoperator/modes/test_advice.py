@@ -125,7 +125,7 @@ async def test_an_odd_volume_does_not_hide_that_the_disks_are_blank(odd: str, ba
 @pytest.mark.parametrize("backup", [AUTO, BACKUP, None], ids=["autoRestore", "backup", "none"])
 @pytest.mark.parametrize("blank", [0, 2])
 async def test_no_volume_is_both_filled_and_intact(blank: int, backup: dict | None) -> None:
-    """The damage may be a passing error of the disk, so only a person gives the volumes up."""
+    """The disk error may be temporary, so only a person may decide to give up the volumes."""
     world = await Site.founded(1)
     world.change_spec({"backup": backup})
     await world.settle()

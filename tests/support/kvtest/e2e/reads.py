@@ -1,4 +1,4 @@
-"""Reads objects from the API server of ``KUBECONFIG``, without the CPU time that a start of kubectl takes."""
+"""Reads objects from the API server of ``KUBECONFIG``, which is much cheaper than starting kubectl."""
 
 import json
 import os

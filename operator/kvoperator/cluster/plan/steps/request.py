@@ -93,6 +93,6 @@ def refuse(context: Context, request: Request, why: str) -> Decision:
 
 
 def give_up(context: Context, annotation: str, ordinal: int, why: str) -> Decision:
-    """Drop an accepted request that the members don't allow, and tell the user."""
+    """Drop an accepted request that can't be carried out, and tell the user."""
     message = f"{annotation}={context.pod_name(ordinal)} {why}"
     return act(ConsumeAnnotation(name=annotation, value=None, refusal=message), message, operation=None)

@@ -88,5 +88,5 @@ def other_choice(observed: Observed, annotation: str, chosen: int) -> list[Remed
     """The request that names another survivor, if another member has left a volume."""
     others = [claim for claim in observed.claims if claim.ordinal != chosen and not claim.is_terminating]
     used = [claim.ordinal for claim in others if claim.member_id is not None]
-    used.sort(key=lambda ordinal: ordinal < chosen)  # in turn, so that each is offered once
+    used.sort(key=lambda ordinal: ordinal < chosen)  # wrap around, so that every member gets offered
     return [by_request(observed, "To use another member's data", annotation, ordinal) for ordinal in used[:1]]

@@ -119,7 +119,7 @@ def repair(context: Context) -> Decision | None:
 
 
 def _why_hopeless(context: Context, request: Operation, member: MemberView) -> str:
-    """A request must not wait for a member whose own replacement waits behind it."""
+    """Why to drop the request: it has timed out, or it blocks the repair that would let it go ahead."""
     if context.now_s >= request.deadline_s:
         waited_s = request.deadline_s - request.started_s
         return f"timed out: for {waited_s:.0f} s, too few other members were healthy"
