@@ -108,6 +108,19 @@ async def test_the_other_volumes_outlast_the_survivor_and_the_advice_leads_to_th
     await world.settle()
 
 
+async def test_a_volume_without_its_marks_outlasts_the_survivor_too() -> None:
+    world = await begin("recover")
+    await reach(world, lambda: len(world.voters()) == 1 and len(volumes(world)) == 2)
+    kept, claim = volumes(world), world.kube.find(CLAIMS, NAMESPACE, "data-demo-2")
+    world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["annotations"].clear())
+    world.switch_off(world.node_of("demo-1"))
+    await turns(world, 10, seconds=10)
+    assert kept <= volumes(world)
+    world.switch_all_on()
+    await world.settle()
+    assert len(world.healthy_ids()) == 3
+
+
 @pytest.mark.parametrize("operation", ["recover", "detach"])
 async def test_the_survivor_starts_again_if_0_3_0_has_stopped_it_before_the_deletions(operation: str) -> None:
     world = await begin(operation)

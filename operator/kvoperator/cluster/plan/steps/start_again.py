@@ -75,13 +75,14 @@ def _serves(context: Context, ordinal: int) -> bool:
 
 
 def with_data(context: Context, claims: Sequence[ObservedClaim]) -> list[ObservedClaim]:
-    """Leave out deleted claims, and the blank ones that the StatefulSet makes for pods below the survivor."""
-    return [
-        claim
-        for claim in claims
-        if not claim.is_terminating
-        and (claim.member_id is not None or claim.forced_member or claim not in context.own_claims)
-    ]
+    """Leave out deleted claims, and the blank ones that the StatefulSet makes for pods below the survivor.
+
+    A claim from before the operation isn't blank just because somebody has removed its marks.
+    """
+    began_s = context.operation.started_s if context.operation else 0
+    new = (claim for claim in context.own_claims if claim.created_s >= began_s)
+    blank = [claim for claim in new if claim.member_id is None and not claim.forced_member]
+    return [claim for claim in claims if not claim.is_terminating and claim not in blank]
 
 
 def other_choice(observed: Observed, annotation: str, chosen: int) -> list[Remedy]:
