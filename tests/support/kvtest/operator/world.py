@@ -375,7 +375,12 @@ class World:
         if verb == "delete" and plural == "pods" and obj is not None and is_kept:
             assert self.cluster is not None
             claim = self.claim_of(obj)
-            if claim is not None and "deletionTimestamp" in claim["metadata"]:
+            # A recovery has to stop the members that it gives up, even if the user has deleted their claims.
+            operation = self.status().get("operation", {})
+            is_given_up = (
+                operation.get("type") == "Recover" and operation["target"] != obj["metadata"]["name"]
+            )
+            if claim is not None and "deletionTimestamp" in claim["metadata"] and not is_given_up:
                 self._check_volume(claim, "goes with its pod")
             process = self.processes.get(obj["metadata"]["uid"])
             if process is not None and len(self.voters()) > 1 and not self.is_hibernated():
