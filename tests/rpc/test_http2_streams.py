@@ -397,6 +397,21 @@ async def test_a_frame_of_many_messages_is_not_larger_than_the_client_allows(cli
     assert (await answered(client, stream_id))[0] == OK
 
 
+async def test_messages_of_several_frames_do_not_wait_for_each_other(client: WireClient) -> None:
+    """Otherwise a watch of large objects would send only a few events in each turn, and fall behind."""
+    stream_id = client.open(grpc_head(STREAM), message(b"head"), is_last=False)
+    client.grant(0, 2**20)
+    client.grant(stream_id, 2**20)
+    await turns()
+    stream = client.connection.sender.streams[stream_id]
+    payloads = [bytes([number]) * size for number, size in enumerate([20_000, 5, 40_000, 16_380] * 5)]
+    assert all(stream.try_write(payload) for payload in payloads)
+    client.data(stream_id, b"", is_last=True)
+    assert await answered(client, stream_id) == (OK, b"".join(map(message, [b"head", *payloads])))
+    assert max(size for _, size in client.data_frames) == 16_384
+    assert client.connection.sender.large_sent_s > 0  # a stopping member waits for such data
+
+
 # Windows.
 
 

@@ -20,7 +20,7 @@ from kvnode.base.turn import CANCEL_S
 from kvnode.rpc.http2.frames import ErrorCode, uint32_at
 from kvnode.rpc.http2.header_blocks import literal
 from kvnode.rpc.http2.requests import RequestHead
-from kvnode.rpc.http2.stream import Stream
+from kvnode.rpc.http2.stream import PENDING_BYTES, Stream
 from kvnode.rpc.stats import LOGGED_BYTES, MethodStats, RpcStats
 from kvnode.server.unexpected import refusal_for, unexpected
 from kvnode.status import StatusCode
@@ -43,8 +43,6 @@ __all__ = [
 HandlerT = TypeVar("HandlerT")
 
 PREFIX_BYTES: Final = 5
-#: A stream's handler has to wait while more data than this are queued for the client.
-PENDING_BYTES: Final = 64 * 1024
 
 #: The last data of a request count as held until the answer if there are more than this.  Less is covered by
 #: ``Stream.cost_bytes``.
@@ -140,7 +138,6 @@ class Call(Stream):
         "_pieces",
         "_prefix",
         "_wanted_bytes",
-        "_writable",
         "connection",
         "is_cancelled",
         "is_over",
@@ -162,7 +159,6 @@ class Call(Stream):
         self._wanted_bytes = 0
         self._deadline_s: float | None = None
         self._encoding = head.encoding
-        self._writable: asyncio.Future[None] | None = None
 
     @property
     def metadata(self) -> Mapping[str, str]:
@@ -308,19 +304,7 @@ class Call(Stream):
         sender.send_data(self, _prefix_of(b"\0", size_bytes) + head)
         async for piece in rest:
             sender.send_data(self, piece)
-            await self._wait_for_client()
-
-    async def _wait_for_client(self) -> None:
-        while self.pending_bytes > PENDING_BYTES:
-            self._writable = self.connection.loop.create_future()
-            try:
-                await self._writable
-            finally:
-                self._writable = None
-
-    def writable(self) -> None:
-        if self._writable is not None and not self._writable.done():
-            self._writable.set_result(None)
+            await self.drained()
 
     def _send_head(self) -> None:
         sender = self.connection.sender
@@ -678,7 +662,7 @@ class MessageStream(Call):
     async def write(self, payload: bytes, shared: bytes = b"") -> None:
         self._send(payload, shared)
         if self.pending_bytes > PENDING_BYTES:
-            await self._wait_for_client()
+            await self.drained()
 
     async def send_in_parts(self, head: bytes, size_bytes: int, rest: AsyncIterator[bytes]) -> None:
         self._route.stats.sent += 1

@@ -20,8 +20,6 @@ __all__ = ["HttpStream"]
 #: A request's body of up to this size is read to its end before the answer ends, even if it isn't needed:
 #: stopping a client in the middle of so little saves nothing, and would hide its mistakes.
 SMALL_BODY_BYTES: Final = 64 * 1024
-#: ``drained`` waits while more data of an answer than this are queued for the client.
-PENDING_BYTES: Final = 64 * 1024
 
 
 class HttpStream(Stream):
@@ -33,7 +31,6 @@ class HttpStream(Stream):
         "_held_answer_bytes",
         "_task",
         "_unwanted_bytes",
-        "_writable",
         "connection",
     )
 
@@ -50,7 +47,6 @@ class HttpStream(Stream):
         self.connection = connection
         self.cost_bytes += EXCHANGE_BYTES
         self._held_answer_bytes = 0
-        self._writable: asyncio.Future[None] | None = None
         #: The answer is complete; the stream ends as soon as the request does.
         self._ends_after_body = False
         self._unwanted_bytes = 0
@@ -127,20 +123,11 @@ class HttpStream(Stream):
         if self._exchange is not None:
             self._exchange.discard()
 
-    def writable(self) -> None:
-        if self._writable is not None and not self._writable.done():
-            self._writable.set_result(None)
-
     # The carrier.
 
     @property
     def is_full(self) -> bool:
         return self.pending is not None or self.connection.sender.is_paused
-
-    async def drained(self) -> None:
-        while self.pending_bytes > PENDING_BYTES:
-            self._writable = self.connection.loop.create_future()
-            await self._writable
 
     def extra(self, name: str) -> Any:
         transport = self.connection.transport

@@ -50,6 +50,9 @@ DEFAULT_WINDOW_BYTES: Final = 65535
 PORTION_BYTES: Final = 512 * 1024
 #: A smaller portion is joined before it is written, which is faster than passing on its parts.
 UNJOINED_BYTES: Final = 128 * 1024
+#: Data up to this size are sent at once, even if they need several frames.  Others wait for their stream's
+#: turn, and a watch whose events all did so would send only a few in each turn of the event loop.
+DIRECT_BYTES: Final = 64 * 1024
 #: Frames are never larger, even if the client accepts that, so that its streams take turns.
 MAX_FRAME_BYTES: Final = 128 * 1024
 #: A connection writes at most this many portions in a turn.  Otherwise a client that reads fast enough would
@@ -134,7 +137,7 @@ class Sender:
         self.reset_ids: deque[int] = deque(maxlen=RESETS_REMEMBERED)
         self.allowance = Allowance(host.now_s)
         self.has_sent_since_ping = False
-        #: When data that had to wait were last written, and whether any such data belonged to a list.
+        #: When large or delayed data were last written, and whether any such data belonged to a list.
         self.large_sent_s = 0.0
         self.has_listed = False
 
@@ -255,7 +258,7 @@ class Sender:
             stream.pending is None
             and size_bytes <= stream.send_window
             and size_bytes <= self.send_window
-            and size_bytes <= self.max_frame_bytes
+            and size_bytes <= max(self.max_frame_bytes, DIRECT_BYTES)
             and self._out_bytes <= PORTION_BYTES
             and not self.is_paused
         ):
@@ -263,8 +266,11 @@ class Sender:
             stream.send_window -= size_bytes
             self.send_window -= size_bytes
             self.has_sent_since_ping = True
-            self.allowance.left += Allowance.PER_DATA_FRAME
-            self._append_data(stream, data)
+            self.allowance.left += Allowance.PER_DATA_FRAME * (1 + size_bytes // self.max_frame_bytes)
+            if size_bytes <= self.max_frame_bytes:
+                self._append_data(stream, data)
+            else:
+                self._add_frames(stream, deque([data]), size_bytes)
             self._touch()
             return
         if stream.pending is None:
@@ -444,7 +450,6 @@ class Sender:
         portion_bytes = 0
         ready = self._ready
         allowance = self.allowance
-        self.large_sent_s = self._host.now_s()
         while ready and portion_bytes < PORTION_BYTES and self.send_window > 0:
             stream, _ = ready.popitem(last=False)
             pending = stream.pending
@@ -471,7 +476,6 @@ class Sender:
                     ready[stream] = None
                 continue
             stream.pending = None
-            self.has_listed = self.has_listed or is_list(stream.head.path)
             if stream.ends_with is not None:
                 self._end(stream)
             else:
@@ -480,6 +484,8 @@ class Sender:
 
     def _add_frames(self, stream: Stream, pending: deque[bytes | memoryview], size_bytes: int) -> int:
         """Move so many bytes to ``_out`` as DATA frames; return the size of the finished parts."""
+        self.large_sent_s = self._host.now_s()
+        self.has_listed = self.has_listed or is_list(stream.head.path)
         out, freed_bytes = self._out, 0
         while size_bytes > 0:
             frame_bytes = min(size_bytes, self.max_frame_bytes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -10,16 +11,19 @@ from kvnode.rpc.http2.errors import Http2StreamError
 from kvnode.rpc.http2.frames import ErrorCode
 from kvnode.rpc.http2.requests import RequestHead
 
-__all__ = ["Stream"]
+__all__ = ["PENDING_BYTES", "Stream"]
 
 #: The memory of a stream that no task serves, without its headers and data.
 STREAM_BYTES: Final = 1024
+#: A stream's handler has to wait while more data than this are queued for the client.
+PENDING_BYTES: Final = 64 * 1024
 
 
 class Stream:
     """One request and its answer; subclasses process the request's body."""
 
     __slots__ = (
+        "_writable",
         "answer_bytes",
         "cost_bytes",
         "ends_with",
@@ -55,6 +59,7 @@ class Stream:
         self.pending: deque[bytes | memoryview] | None = None
         self.pending_bytes = 0
         self.ends_with: Callable[[], bytes] | None = None
+        self._writable: asyncio.Future[None] | None = None
         #: This stream's part of its connection's ``held_bytes``.
         self.held_bytes = 0
         #: How much of that belongs to the answer.  A part counts in full until all of it is sent.
@@ -83,8 +88,16 @@ class Stream:
     def discard(self) -> None:
         """Free the request's data: the stream is over, but a timer or a task may still refer to it."""
 
+    async def drained(self) -> None:
+        """Wait while much is queued for the client."""
+        while self.pending_bytes > PENDING_BYTES:
+            self._writable = asyncio.get_running_loop().create_future()
+            await self._writable
+
     def writable(self) -> None:
         """Called when all waiting data were sent."""
+        if self._writable is not None and not self._writable.done():
+            self._writable.set_result(None)
 
     def stop(self) -> None:
         """Called when the server stops; a stream that would last forever ends itself."""
