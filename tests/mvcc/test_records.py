@@ -73,10 +73,10 @@ def test_an_event_equals_the_serialized_message(key, value, previous_value, is_d
         expected = kv.Event(type=kv.Event.DELETE, kv=kv.KeyValue(key=key, mod_revision=9))
     else:
         expected = kv.Event(kv=kv.KeyValue.FromString(record))
-    assert event.encoded(False) == expected.SerializeToString()
+    assert event.encoded(False) == rpc.WatchResponse(events=[expected]).SerializeToString()
     if previous is not None:
         expected.prev_kv.ParseFromString(previous)
-    assert event.encoded(True) == expected.SerializeToString()
+    assert event.encoded(True) == rpc.WatchResponse(events=[expected]).SerializeToString()
 
 
 def _batch(values):
@@ -90,7 +90,7 @@ def _batch(values):
 @given(st.lists(st.binary(max_size=50), min_size=1, max_size=20))
 def test_an_encoded_batch_is_the_events_field_of_a_watch_response(values):
     batch = _batch(values)
-    events = [kv.Event.FromString(event.encoded(False)) for event in batch.events]
+    events = [kv.Event(kv=kv.KeyValue.FromString(event.record)) for event in batch.events]
     head = rpc.WatchResponse(watch_id=3)
     response = rpc.WatchResponse.FromString(head.SerializeToString() + batch.encoded)
     assert response == rpc.WatchResponse(watch_id=3, events=events)

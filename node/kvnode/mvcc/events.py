@@ -7,7 +7,7 @@ and a batch of events once per group of watchers, no matter how many streams get
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from kvnode.mvcc.records import encode_delete_event, encode_deletion, encode_put_event, varint
+from kvnode.mvcc.records import encode_deletion, encode_event
 from kvnode.mvcc.revision import MAIN_SHIFT, versions_bytes, versions_of
 from kvnode.storage.values import LARGE_BYTES
 
@@ -94,19 +94,17 @@ class Event:
         self._encoded_with_previous: bytes | None = None
 
     def encoded(self, with_previous: bool) -> bytes:
-        """Return the serialized ``mvccpb.Event``."""
+        """Return the event as a field of a WatchResponse."""
         if with_previous and self.previous is not None:
-            encoded = self._encoded_with_previous or self._encode(self.previous)
+            encoded = self._encoded_with_previous or encode_event(
+                self.record, self.previous, self.is_deletion
+            )
             if len(encoded) < LARGE_BYTES:  # others would take twice the memory
                 self._encoded_with_previous = encoded
             return encoded
         if self._encoded is None:
-            self._encoded = self._encode(None)
+            self._encoded = encode_event(self.record, None, self.is_deletion)
         return self._encoded
-
-    def _encode(self, previous: bytes | None) -> bytes:
-        encode = encode_delete_event if self.is_deletion else encode_put_event
-        return encode(self.record, previous)
 
 
 class EventBatch:
@@ -162,7 +160,7 @@ class EventBatch:
             if self._parts:
                 self._encoded = b"".join([part.encoded for part in self._parts])
             else:
-                self._encoded = encode_events(self.events, self.with_previous)
+                self._encoded = b"".join([event.encoded(self.with_previous) for event in self.events])
         return self._encoded
 
     @property
@@ -186,7 +184,7 @@ class EventBatch:
         part: list[Event] = []
         part_bytes = 0
         for event in self.events:
-            size = len(event.encoded(self.with_previous)) + _EVENT_OVERHEAD
+            size = len(event.encoded(self.with_previous))
             if part and part_bytes + size > limit_bytes:
                 yield EventBatch(part, self.with_previous)
                 part, part_bytes = [], 0
@@ -220,16 +218,3 @@ def on_disk(versions: Sequence[int]) -> EventBatch:
 def joined(parts: Sequence[EventBatch]) -> EventBatch:
     """Return one batch with the events of several batches that are encoded already."""
     return EventBatch([event for part in parts for event in part.events], parts[0].with_previous, parts)
-
-
-#: The tag and a length of up to three bytes, which is enough for events below 2 MiB.
-_EVENT_OVERHEAD = 4
-
-
-def encode_events(events: Sequence[Event], with_previous: bool) -> bytes:
-    """Return events as field 11 of a WatchResponse (tag byte 0x5a), one after the other."""
-    parts: list[bytes] = []
-    for event in events:
-        encoded = event.encoded(with_previous)
-        parts += (b"\x5a", varint(len(encoded)), encoded)
-    return b"".join(parts)

@@ -5,7 +5,6 @@ half the time of filling and serializing a message.  The bytes are the same: fie
 fields left out (proto3).
 """
 
-import struct
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -14,9 +13,8 @@ from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.errors import StorageCorruptError
 
 __all__ = [
-    "encode_delete_event",
     "encode_deletion",
-    "encode_put_event",
+    "encode_event",
     "encode_record",
     "encode_tombstone",
     "find_field",
@@ -33,31 +31,20 @@ __all__ = [
 _UINT64_MASK: Final = 2**64 - 1
 #: ``find_field`` gives up after this many fields, because a client may have chosen the bytes.
 _SEARCHED_FIELDS: Final = 16
-
-
-def _pairs(second: range) -> tuple[bytes, ...]:
-    """Return two bytes for each number below 2^14: the lower seven bits first, with the continuation bit.
-
-    They are unpacked from a single buffer, because this runs at every start and must be fast.
-    """
-    pairs = bytearray(2 << 14)
-    pairs[0::2] = bytes(range(0x80, 0x100)) * 0x80
-    pairs[1::2] = b"".join(bytes((byte,)) * 0x80 for byte in second)
-    return struct.unpack("2s" * (1 << 14), pairs)
-
-
-#: The varints of all numbers below 2^14, and the same numbers as the first two bytes of longer varints.
-_SHORT: Final = tuple(bytes((number,)) for number in range(0x80)) + _pairs(range(0x80))[0x80:]
-_CONTINUED: Final = _pairs(range(0x80, 0x100))
+#: Seven bits as the last byte of a varint, and as an earlier one.
+_LAST: Final = tuple(bytes((bits,)) for bits in range(0x80))
+_CONTINUED: Final = tuple(bytes((0x80 | bits,)) for bits in range(0x80))
 
 
 def varint(number: int) -> bytes:
     """Return a protobuf varint; negative numbers as their 64-bit two's complement."""
-    if 0 <= number < 0x4000:
-        return _SHORT[number]
     if number < 0:
         number &= _UINT64_MASK
-    return _CONTINUED[number & 0x3FFF] + varint(number >> 14)
+    if number < 0x80:
+        return _LAST[number]
+    if number < 0x4000:
+        return _CONTINUED[number & 0x7F] + _LAST[number >> 7]
+    return b"%b%b%b" % (_CONTINUED[number & 0x7F], _CONTINUED[number >> 7 & 0x7F], varint(number >> 14))
 
 
 def length_prefixed(data: bytes) -> bytes:
@@ -132,16 +119,13 @@ def encode_deletion(key: bytes, mod_revision: int) -> bytes:
     return b"".join((b"\x0a", varint(len(key)), key, b"\x18", varint(mod_revision)))
 
 
-def encode_put_event(record: bytes, previous: bytes | None) -> bytes:
-    """Return the serialized ``mvccpb.Event`` of a put.  Its type PUT is zero, so it is left out."""
-    if previous is None:
-        return b"\x12" + varint(len(record)) + record
-    return b"".join((b"\x12", varint(len(record)), record, b"\x1a", varint(len(previous)), previous))
-
-
-def encode_delete_event(deletion: bytes, previous: bytes | None) -> bytes:
-    """Return a serialized ``mvccpb.Event`` of a deletion."""
-    return b"\x08\x01" + encode_put_event(deletion, previous)
+def encode_event(pair: bytes, previous: bytes | None, is_deletion: bool) -> bytes:
+    """Return an ``mvccpb.Event`` as a field ``events`` of a WatchResponse.  Each pair is copied only once."""
+    head = (b"\x08\x01\x12" if is_deletion else b"\x12") + varint(len(pair))
+    middle = b"" if previous is None else b"\x1a" + varint(len(previous))
+    previous = previous or b""
+    size = len(head) + len(pair) + len(middle) + len(previous)
+    return b"\x5a%b%b%b%b%b" % (varint(size), head, pair, middle, previous)
 
 
 def parse_record(record: bytes) -> KeyValue:

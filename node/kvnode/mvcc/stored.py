@@ -9,16 +9,10 @@ from typing import Final
 
 from kvnode.base.steps import Step, Steps
 from kvnode.mvcc.errors import CompactedError
-from kvnode.mvcc.records import (
-    encode_delete_event,
-    encode_deletion,
-    encode_put_event,
-    key_of_record,
-    varint,
-)
+from kvnode.mvcc.records import encode_deletion, encode_event, key_of_record, varint
 from kvnode.mvcc.revision import MAIN_SHIFT, extended, is_tombstone, key_of, keys_of, versions_of
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.wire import EVENTS, encode_repeated, repeated_size
+from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import Engine
 from kvnode.storage.references import Record
 from kvnode.storage.values import LARGE_BYTES
@@ -36,6 +30,8 @@ _STEP_SORTED: Final = 4096
 _STEP_LOCATED: Final = 512
 #: ``locate`` does nothing if this share of the records is located already.
 _LOCATED_SHARE: Final = 0.75
+#: The field ``type`` of a deletion's event.
+_TYPE_BYTES: Final = 2
 #: Records are scattered if their revisions are further apart than this on average.
 _NEAR_REVISIONS: Final = 6
 
@@ -185,7 +181,7 @@ class StoredEvents:
     def measure(self, records: Records) -> Steps[None]:
         for count, (packed, previous) in enumerate(self._events(), 1):
             if is_tombstone(packed):
-                size_bytes = len(encode_delete_event(_deletion(records, packed), None))
+                size_bytes = _TYPE_BYTES + _field_bytes(len(_deletion(records, packed)))
             else:
                 size_bytes = _field_bytes(records.size(packed))
             if previous and (previous_bytes := records.size(previous)):
@@ -196,19 +192,13 @@ class StoredEvents:
 
     def read(self, records: Records) -> Iterator[bytes]:
         for packed, previous in self._events():
-            yield encode_repeated(EVENTS, [_event(records, packed, previous)])
+            pair = _deletion(records, packed) if is_tombstone(packed) else records.read(packed)
+            # As in etcd, an event comes without its previous pair once that is compacted.
+            yield encode_event(pair, records.get(previous) if previous else None, is_tombstone(packed))
 
     def _events(self) -> Iterator[tuple[int, int]]:
         numbers = iter(self._versions)
         return zip(numbers, numbers, strict=True)
-
-
-def _event(records: Records, packed: int, previous: int) -> bytes:
-    # As in etcd, an event comes without its previous pair once that is compacted.
-    before = records.get(previous) if previous else None
-    if is_tombstone(packed):
-        return encode_delete_event(_deletion(records, packed), before)
-    return encode_put_event(records.read(packed), before)
 
 
 def _deletion(records: Records, packed: int) -> bytes:

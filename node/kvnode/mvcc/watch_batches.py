@@ -54,8 +54,10 @@ class Events:
             # The same transaction has put the key more than once.  Watchers get the pair of the previous
             # revision.
             previous = self.store.index.at(change.key, change.main - 1)
+        if not previous or change.main > self.store.compact_revision:
+            return previous
         # A compaction may have deleted it since the last step.
-        return previous if previous and self.store.index.retains(change.key, previous) else 0
+        return previous if self.store.index.retains(change.key, previous) else 0
 
 
 class Matched:

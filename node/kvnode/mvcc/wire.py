@@ -10,7 +10,6 @@ from kvnode.mvcc.records import varint
 from kvnode.storage.references import Record, SplitRecord
 
 __all__ = [
-    "EVENTS",
     "KVS",
     "SUCCEEDED",
     "encode_ending",
@@ -21,9 +20,8 @@ __all__ = [
     "stream_prefix",
 ]
 
-#: The tags of ``RangeResponse.kvs`` and ``WatchResponse.events``.
+#: The tag of ``RangeResponse.kvs``.
 KVS: Final = b"\x12"
-EVENTS: Final = b"\x5a"
 #: The whole field ``TxnResponse.succeeded``, if it is true.
 SUCCEEDED: Final = b"\x10\x01"
 
