@@ -260,7 +260,7 @@ def test_any_user_can_revoke_a_lease_without_keys(machine):
 
 @pytest.mark.parametrize("depth", [0, 1, 2])
 def test_attaching_a_key_needs_permission_to_revoke_the_lease(leased, depth):
-    put = rpc.PutRequest(key=b"r2", lease=8)
+    put = rpc.PutRequest(key=b"r2", value=b"v", lease=8)
     asked = rpc.TxnRequest(success=[op(put)]) if depth else put
     if depth == 2:
         asked = rpc.TxnRequest(success=[op(asked)])

@@ -118,8 +118,9 @@ def test_a_write_of_kube_apiserver_goes_the_short_way(
     assert guarded_puts(request, 128) == [request.success[0].request_put]
 
 
-def _puts(*pairs: tuple[bytes, bytes]) -> rpc.TxnRequest:
-    return rpc.TxnRequest(success=[{"request_put": {"key": key, "value": value}} for key, value in pairs])
+def _puts(*pairs: tuple[bytes, bytes], lease: int = 0) -> rpc.TxnRequest:
+    puts = [rpc.PutRequest(key=key, value=value, lease=lease) for key, value in pairs]
+    return rpc.TxnRequest(success=[{"request_put": put} for put in puts])
 
 
 def _recognized(payload: bytes, max_ops: int = 128) -> rpc.TxnRequest | None:
@@ -129,7 +130,7 @@ def _recognized(payload: bytes, max_ops: int = 128) -> rpc.TxnRequest | None:
         return None
     bounds = update.value_bounds
     values = [payload[start:stop] for start, stop in zip(bounds[::2], bounds[1::2], strict=True)]
-    request = _puts(*zip(update.keys, values, strict=True))
+    request = _puts(*zip(update.keys, values, strict=True), lease=update.lease)
     if update.compared_key:
         request.compare.add(key=update.compared_key, target=rpc.Compare.MOD, mod_revision=update.mod_revision)
         if rpc.TxnRequest.FromString(payload).failure:
@@ -143,7 +144,11 @@ def _guarded(key: bytes, mod_revision: int, reads: bool, puts: rpc.TxnRequest) -
 
 
 VALUES = st.sampled_from([b"x", b"y" * 200, b""])
-PLAIN_PUTS = st.lists(st.tuples(KEYS, VALUES), max_size=4).map(lambda pairs: _puts(*pairs))
+PLAIN_PUTS = st.builds(
+    lambda pairs, lease: _puts(*pairs, lease=lease),
+    st.lists(st.tuples(KEYS, VALUES), max_size=4),
+    st.sampled_from([0, 0, 1, 2, -1]),
+)
 PLAIN_WRITES = st.one_of(
     st.builds(rpc.PutRequest, key=KEYS, value=VALUES),
     PLAIN_PUTS,
@@ -209,8 +214,10 @@ def _mutations(usual: bytes) -> Iterator[bytes]:
         _update(b"k", 300, b"\x18\x01\x18\x01", False),
         _update(b"k", 300, b"\x18\x01\x18\x01", True),
         _puts((b"k", b"\x18\x01"), (b"l", b"\x12\x00")),
+        _puts((b"k", b"\x18\x01"), lease=2**63 - 1),
+        _puts((b"k", b"v"), (b"l", b"w"), lease=300),
     ],
-    ids=["update", "update or read", "two puts"],
+    ids=["update", "update or read", "two puts", "a lease", "two on a lease"],
 )
 def test_whatever_is_taken_for_an_update_means_the_same_to_protobuf(usual: rpc.TxnRequest) -> None:
     assert _recognized(usual.SerializeToString()) == usual

@@ -154,6 +154,7 @@ class KeyCommands:
                 not update.compared_key
                 or self._store.index.latest(update.compared_key) >> MAIN_SHIFT == update.mod_revision
             )
+            and (not update.lease or update.lease in self._lessor)
             and self._has_room(update.keys, payload)
         ):
             return self._update(update, payload, wants_answer)
@@ -183,14 +184,14 @@ class KeyCommands:
         """Run a transaction that ``read_puts`` has recognized, and whose comparison holds."""
         bounds = update.value_bounds
         for number, key in enumerate(update.keys):
-            self._writer.set(key, payload[bounds[2 * number] : bounds[2 * number + 1]], 0)
+            self._writer.set(key, payload[bounds[2 * number] : bounds[2 * number + 1]], update.lease)
         if len(update.keys) > 1:
             self._store.operations.txns += 1
         revision = self._store.commit()
         return Written(revision, len(update.keys)) if wants_answer else None
 
     def _put_in_txn(self, puts: list[PutRequest], wants_answer: bool) -> ApplyResult | None:
-        """Run a transaction that only puts keys, for example with a lease.
+        """Run a transaction that only puts keys, for example after comparing a version.
 
         Uncompiled, the command takes a quarter longer through ``_txn_steps``, and still 12 to 21 % longer if
         that has no generators.

@@ -64,7 +64,7 @@ class Permissions:
     def check_encoded_txn(self, caller: Caller, payload: bytes) -> None:
         """Like ``check_txn``, but doesn't parse a transaction of plain puts."""
         update = read_puts(payload, UNLIMITED_OPS)
-        if update is None:
+        if update is None or update.lease:
             self.check_txn(caller, parse(TxnRequest, payload))
             return
         if update.compared_key:  # the other branch reads at most this key

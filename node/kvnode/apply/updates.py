@@ -17,6 +17,8 @@ __all__ = ["Update", "read_get", "read_put", "read_puts"]
 _FIRST: Final = 0x0A
 _SECOND: Final = 0x12
 _THIRD: Final = 0x1A
+#: The tag of ``lease`` in a PutRequest.
+_LEASE: Final = 0x18
 #: In a Compare: the field ``target`` with the value MOD, and the tag of ``mod_revision``.
 _TARGET_MOD: Final = b"\x10\x02"
 _MOD_REVISION: Final = 0x30
@@ -28,13 +30,15 @@ _SERIALIZABLE: Final = b"\x38\x01"
 class Update:
     """A transaction that puts different keys, perhaps only if one key has a certain mod revision."""
 
-    __slots__ = ("compared_key", "keys", "mod_revision", "value_bounds")
+    __slots__ = ("compared_key", "keys", "lease", "mod_revision", "value_bounds")
 
     def __init__(self) -> None:
         #: Empty if the transaction compares nothing.
         self.compared_key = b""
         self.mod_revision = 0
         self.keys: list[bytes] = []
+        #: The lease of all keys, or 0.  It may not exist.
+        self.lease = 0
         #: Where each key's value begins and ends in the payload: two numbers for each key.
         self.value_bounds: list[int] = []
 
@@ -57,11 +61,12 @@ def read_put(payload: bytes) -> tuple[bytes, int]:
 
     A plain put has a value, no options, and a key of at most ``LONG_KEY_BYTES``.
     """
-    return _plain_put(payload, 0, len(payload))
+    key, value_at, end = _pair(payload, 0)
+    return key if end == len(payload) else b"", value_at
 
 
 def read_puts(payload: bytes, max_ops: int) -> Update | None:
-    """Recognize a transaction of at most ``max_ops`` plain puts.  Return None for other requests."""
+    """Recognize a transaction of at most ``max_ops`` plain puts, perhaps on one lease; else return None."""
     size = len(payload)
     update = Update()
     end = 0
@@ -78,12 +83,16 @@ def read_puts(payload: bytes, max_ops: int) -> Update | None:
     while end < size and payload[end] == _SECOND:
         at, end = _field(payload, end, _SECOND)  # TxnRequest.success
         at, put_end = _field(payload, at, _SECOND)  # RequestOp.request_put
-        key, value_at = _plain_put(payload, at, end)
-        if not key or put_end != end or len(keys) >= max_ops:
+        key, value_at, value_end = _pair(payload, at)
+        lease, at = _number(payload, value_end, _LEASE, 9) if value_end < end else (0, value_end)
+        if not key or not at == put_end == end <= size:
             return None
+        if len(keys) >= max_ops or (keys and lease != update.lease):
+            return None
+        update.lease = lease
         keys.append(key)
         update.value_bounds.append(value_at)
-        update.value_bounds.append(end)
+        update.value_bounds.append(value_end)
     if not keys or (len(keys) > 1 and len(set(keys)) < len(keys)):
         return None
     if end < size:
@@ -94,12 +103,11 @@ def read_puts(payload: bytes, max_ops: int) -> Update | None:
     return update
 
 
-def _plain_put(payload: bytes, start: int, stop: int) -> tuple[bytes, int]:
-    """``read_put`` for a part of the payload."""
+def _pair(payload: bytes, start: int) -> tuple[bytes, int, int]:
+    """Return a PutRequest's key unless it is long, and where its value begins and ends."""
     key_at, key_end = _field(payload, start, _FIRST)  # PutRequest.key
     value_at, end = _field(payload, key_end, _SECOND)  # PutRequest.value
-    is_plain = end == stop and stop <= len(payload) and key_end - key_at <= LONG_KEY_BYTES
-    return payload[key_at:key_end] if is_plain else b"", value_at
+    return payload[key_at:key_end] if key_end - key_at <= LONG_KEY_BYTES else b"", value_at, end
 
 
 def _field(payload: bytes, at: int, tag: int) -> tuple[int, int]:

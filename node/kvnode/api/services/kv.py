@@ -130,7 +130,11 @@ class KvService:
         self._gate.check_service(call)
         update = read_puts(payload, self._max_txn_ops)
         if update is not None:
-            self._write(CommandKind.TXN, payload, call, update.keys).submit_plain()
+            plain = self._write(CommandKind.TXN, payload, call, update.keys)
+            if update.lease:
+                plain.submit()  # checking the permission for a lease may take long
+            else:
+                plain.submit_plain()
             return
         check_txn_size(payload, self._max_txn_ops)
         request = TxnRequest.FromString(payload)
