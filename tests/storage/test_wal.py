@@ -558,6 +558,22 @@ def test_zeros_are_written_ahead_of_short_records_only(
     assert len(contents(tmp_path / "log")) == 40
 
 
+def test_no_zeros_are_written_while_the_state_keeps_much_of_the_log(tmp_path: Path, power: PowerLine) -> None:
+    engine = new_wal(tmp_path / "log", segment_bytes=16 << 20)
+
+    def has_zeros(size_bytes: int, *, is_kept: bool) -> bool:
+        for number in range(200):
+            write(engine, [(b"%d" % number, b"v" * size_bytes)])
+            assert not is_kept or engine.locate(b"%d" % number)
+        writes = [data for what, _, _, data in power.happened if what == "write"]
+        return any(data.endswith(b"\0") for data in writes[-80:])
+
+    assert has_zeros(5000, is_kept=True)
+    assert not has_zeros(14_000, is_kept=True)
+    assert has_zeros(14_000, is_kept=False)
+    engine.close()
+
+
 WRITER = """
 import sys
 from kvnode.raft.storage import genesis

@@ -6,7 +6,7 @@ and synced by one system call.  The place of each key's value is kept in memory 
 
 Segments are files named ``<number>.wal``.  Their size is fixed, and their space reserved, when they are
 created.  So a write needs no new space and does not change the file's size, which keeps its sync short.  For
-the same reason, zeros are written ahead of short records.  A record::
+the same reason, zeros are usually written ahead of short records.  A record::
 
     header   mark, flags, number of operations, bytes of keys, bytes of values, CRC of what follows the
              header, CRC of the header, mark
@@ -100,6 +100,10 @@ _MAX_PARTS: Final = 512
 #: records overwrite.  Larger records get no zeros, because writing everything twice would cost them more.
 _MAX_PADDED_BYTES: Final = 32 << 10
 _PADDING_BYTES: Final = 256 << 10
+#: Large values are written only here, so zeros would nearly double their bytes on the disk.  While they come
+#: in, there are no zeros if the last records had this average size (``make bench-kubernetes``).
+_UNPADDED_AVERAGE_BYTES: Final = 8 << 10
+_AVERAGED_RECORDS: Final = 64
 #: Attempts to list and open the segments, because another process may delete some meanwhile.
 _MAX_TRIES: Final = 20
 
@@ -247,16 +251,19 @@ class WalEngine:
     """
 
     __slots__ = (
+        "_average_bytes",
         "_failure",
         "_has_unsynced",
         "_is_closed",
         "_is_read_only",
         "_is_writing",
         "_keys",
+        "_located_at",
         "_lock",
         "_long_bytes",
         "_places",
         "_readers",
+        "_records",
         "_retired",
         "_segment_bytes",
         "_segments",
@@ -280,6 +287,9 @@ class WalEngine:
         self.path = str(path)
         self._long_bytes = long_bytes
         self._zeros = bytes(padding_bytes)
+        #: How many records were written, their recent size, and their number at the last ``locate``.
+        self._records = self._average_bytes = 0
+        self._located_at = -_AVERAGED_RECORDS
         #: Gets errors about damaged data, in the thread that has read them.
         self.on_damage: Callable[[StorageCorruptError], None] | None = None
         self._places: dict[bytes, _Place] = {}
@@ -333,7 +343,8 @@ class WalEngine:
             self._leave()
 
     def locate(self, key: bytes) -> Location | None:
-        """Return where the value of ``key`` is; None if there is none."""
+        """Return where the value of ``key`` is, or None.  A call tells the log that large values come in."""
+        self._located_at = self._records
         with self._lock:
             place = self._places.get(key)
             if place is None:
@@ -473,8 +484,12 @@ class WalEngine:
         at = segment.end
         header = _header(segment.number, at, flags, count, key_bytes, batch.value_bytes, batch.crc)
         parts, end = [header, *batch.parts], at + size
+        self._records += 1
+        self._average_bytes += (min(size, _MAX_PADDED_BYTES) - self._average_bytes) // _AVERAGED_RECORDS
         if end > segment.written_end:
-            if flags & _SYNCED and size <= _MAX_PADDED_BYTES:
+            has_values = self._records - self._located_at < _AVERAGED_RECORDS
+            is_bulky = has_values and self._average_bytes >= _UNPADDED_AVERAGE_BYTES
+            if flags & _SYNCED and size <= _MAX_PADDED_BYTES and not is_bulky:
                 parts.append(self._zeros[: segment.size - end])
                 end += len(parts[-1])
             segment.written_end = end
