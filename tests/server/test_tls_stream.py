@@ -263,8 +263,6 @@ async def test_the_transport_has_the_certificate_and_its_protocol_can_be_replace
     assert transport.get_extra_info("socket", 5) == 5
     other = Above()
     transport.set_protocol(other)
-    assert transport.get_protocol() is other
-    assert not transport.can_write_eof()
     pair.client.write(b"for the other")
     pair.stream.data_received(pair.sent())
     assert (pair.above.received, other.received) == ([], [b"for the other"])

@@ -334,10 +334,6 @@ class TlsStream:
     def writelines(self, parts: Iterable[bytes]) -> None:
         self.write(b"".join(parts))
 
-    def can_write_eof(self) -> bool:
-        """Return False: closing TLS closes both directions here."""
-        return False
-
     def close(self) -> None:
         """Send what was written and a close_notify, then close."""
         if self._is_closing:
@@ -395,9 +391,6 @@ class TlsStream:
 
     def set_protocol(self, protocol: Any) -> None:
         self._protocol = protocol
-
-    def get_protocol(self) -> Any:
-        return self._protocol
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return information about the connection."""
