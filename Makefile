@@ -185,8 +185,9 @@ bench-kubernetes: bench-tools ## measure both under the traffic of API servers; 
 
 TLS ?= also
 ROUNDS ?= 5
-bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put'
-	PYTHONPATH=tests/support $(BIN)/python tests/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)'
+bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put', FORMER=checkout in place of etcd
+	PYTHONPATH=tests/support $(BIN)/python tests/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' \
+	  $(if $(FORMER),--checkout $(FORMER))
 
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
 	PYTHONPATH=tests/support $(BIN)/python tests/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))

@@ -1,4 +1,4 @@
-"""Compares kvnode with etcd as the number of keys, clients, watchers, leases and so on grows.
+"""Compares kvnode with etcd 3.7 as the number of keys, clients, watchers, leases and so on grows.
 
     python tests/bench/bench.py [--full] [--sweeps NAME,...] [--at X,...] [--keep]
 
@@ -43,7 +43,6 @@ class Sweep:
     grows: str
     """The field of ``Sizes`` with its sizes."""
     run: Callable[[str, Path, Sizes], AsyncGenerator[Measured, None]]
-    etcd: str = "etcd"
     """The lab's program to compare with."""
 
 
@@ -55,8 +54,8 @@ SWEEPS = {
     "values": Sweep("value bytes", "values", sweeps.values),
     "objects": Sweep("objects of 20 kB", "objects", kubernetes_sweeps.objects),
     "kubelets": Sweep("nodes that renew their leases", "kubelets", kubernetes_sweeps.kubelets),
-    "lists": Sweep("listed objects of 5 kB, etcd 3.7", "lists", kubernetes_sweeps.lists, "etcd37"),
-    "listed-keys": Sweep("listed keys, etcd 3.7", "listed_keys", kubernetes_sweeps.listed_keys, "etcd37"),
+    "lists": Sweep("listed objects of 5 kB", "lists", kubernetes_sweeps.lists),
+    "listed-keys": Sweep("listed keys", "listed_keys", kubernetes_sweeps.listed_keys),
     "pods": Sweep("pods", "pods", kubernetes_sweeps.pods),
     "steady-puts": Sweep("seconds of puts of 1 kB", "steady_s", kubernetes_sweeps.steady_puts),
     "steady-renewals": Sweep("seconds of renewals", "steady_s", kubernetes_sweeps.steady_renewals),
@@ -109,8 +108,7 @@ async def measure(
     for name in names:
         for server in servers:
             begun_s = time.monotonic()
-            command = SERVERS[server].replace(f"{PROGRAMS}/etcd ", f"{PROGRAMS}/{SWEEPS[name].etcd} ")
-            async with aclosing(points(SWEEPS[name], command, sizes)) as measured:
+            async with aclosing(points(SWEEPS[name], SERVERS[server], sizes)) as measured:
                 async for point in measured:
                     say(report.line(server, point))
                     results[server].append(point)
@@ -151,7 +149,7 @@ def main() -> None:
     names = [name for name in given.sweeps.split(",") if name]
     if unknown := [name for name in names if name not in SWEEPS]:
         parser.error(f"no such sweep: {', '.join(unknown)}; there are {', '.join(SWEEPS)}")
-    if not all((PROGRAMS / SWEEPS[name].etcd).exists() for name in names):
+    if not (PROGRAMS / "etcd37").exists():
         sys.exit("build etcd and its benchmark first: tests/kube/kube build")
     about = {
         "machine": report.machine(),

@@ -25,7 +25,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from servers import ETCD_37, SERVERS, Cluster, MemberEndedError, command_of, running_cluster
+from servers import SERVERS, Cluster, MemberEndedError, command_of, running_cluster
 from vs_etcd import say
 
 ETCD, OURS = "etcd 3.7", "kvcluster"
@@ -196,7 +196,7 @@ def main() -> int:
     if min(value for value in vars(given).values() if isinstance(value, int)) < 1 or given.pod_bytes < 16:
         parser.error("all numbers must be positive, and --pod-bytes at least 16")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that members and their data are removed
-    commands = {OURS: SERVERS["ours"], ETCD: ETCD_37}
+    commands = {OURS: SERVERS["ours"], ETCD: SERVERS["etcd"]}
     commands |= {str(checkout): command_of(checkout) for checkout in given.checkout}
     rounds: dict[str, list[dict[str, float]]] = defaultdict(list)
     problems: list[tuple[str, str]] = []

@@ -29,7 +29,7 @@ from google.protobuf.message import Message
 from kvnode.pb import rpc_pb2 as pb
 from load import Latencies, LoadError, Stream
 from noisy_loads import LOADS, User, call, login_of
-from servers import ETCD_37, SERVERS, Cluster, command_of, running_cluster
+from servers import SERVERS, Cluster, command_of, running_cluster
 from vs_etcd import let_the_first_lead, say, wait_for_write
 
 LEASE = 2**40
@@ -232,7 +232,7 @@ def main() -> None:
     given = parser.parse_args()
     commands = {"ours": SERVERS["ours"]} | ({"former": command_of(given.checkout)} if given.checkout else {})
     if not given.cpu_clock:
-        commands["etcd 3.7"] = ETCD_37
+        commands["etcd 3.7"] = SERVERS["etcd"]
     servers = [server for server in commands if re.search(given.servers, server)]
     rows = [row for row in LOADS if re.search(given.rows, row) and (given.auth or row != "64 logins")]
     if not rows or not servers:

@@ -1,4 +1,4 @@
-"""Clusters of etcd and kvnode on 127.0.0.1, for the benchmarks."""
+"""Clusters of etcd 3.7 and kvnode on 127.0.0.1, for the benchmarks."""
 
 import contextlib
 import os
@@ -20,8 +20,7 @@ __all__ = ["PROGRAMS", "SERVERS", "Cluster", "MemberEndedError", "command_of", "
 
 PROGRAMS = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "bin"
 _FLAGS = "--log-level error --quota-backend-bytes 68719476736"
-SERVERS = {"etcd": f"{PROGRAMS}/etcd {_FLAGS}", "ours": f"{sys.executable} -m kvnode {_FLAGS}"}
-ETCD_37 = f"{PROGRAMS}/etcd37 {_FLAGS}"
+SERVERS = {"etcd": f"{PROGRAMS}/etcd37 {_FLAGS}", "ours": f"{sys.executable} -m kvnode {_FLAGS}"}
 
 
 def command_of(checkout: Path) -> str:

@@ -27,10 +27,9 @@ from pathlib import Path
 from typing import Any
 
 import etcd_benchmark
-from servers import ETCD_37, PROGRAMS, SERVERS, Cluster, MemberEndedError, running_cluster
+from servers import PROGRAMS, SERVERS, Cluster, MemberEndedError, command_of, running_cluster
 
 START_TIMEOUT_S = 60
-COMMANDS = SERVERS | {"etcd": ETCD_37}
 
 _PUT = "put --key-size=8 --val-size=256 --key-space-size=100000"
 _TXN_PUT = "txn-put --key-size=8 --val-size=256 --txn-ops=4 --key-space-size=100000"
@@ -137,7 +136,7 @@ def run_round(part: Part, server: str, members: int) -> None:
     results = part.results[server]
     with tempfile.TemporaryDirectory(prefix="kvcluster-bench-", dir="/var/tmp") as directory:
         started_s = time.monotonic()
-        with running_cluster(COMMANDS[server], members, Path(directory), is_tls=part.is_tls) as cluster:
+        with running_cluster(SERVERS[server], members, Path(directory), is_tls=part.is_tls) as cluster:
             try:
                 wait_for_write(cluster)
             except MemberEndedError as error:
@@ -242,7 +241,10 @@ def main() -> None:
     )
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
     parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
+    parser.add_argument("--checkout", type=Path, help="measure this checkout's members in place of etcd")
     given = parser.parse_args()
+    if given.checkout:
+        SERVERS["etcd"] = command_of(given.checkout)
     parts = []
     for is_tls, rows in ((False, PLAIN_ROWS), (True, TLS_ROWS)):
         if given.tls == ("no" if is_tls else "only"):

@@ -13,6 +13,11 @@
 // Every write is a transaction that compares the revision. Each API server uses its own member, and watches 3 busy and
 // 60 quiet kinds with prev_kv. Time runs faster for compactions (15 s) and for the leases of Events (30 s).
 //
+// A recording of Kubernetes 1.34 with 20 nodes of kwok 0.7 and 60 pods confirms the rate of Leases, a pod's seven writes
+// (of 7 kB, without a kubelet's status), the form of all writes, and about 60 watches. It can't confirm the updates of Nodes,
+// or the number of Events. The mix lacks what it also shows: 8 writes of 6 kB per pod by the controllers of a Deployment and
+// a Service, twice as many gets per write, 6 % failed comparisons, and a list of all Events' keys about once a minute.
+//
 // Each line of the input is a phase and its seconds. The answer is a line of JSON; see `report`.
 //
 //	leader    only finds the leader
