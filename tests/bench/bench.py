@@ -43,7 +43,6 @@ class Sweep:
     grows: str
     """The field of ``Sizes`` with its sizes."""
     run: Callable[[str, Path, Sizes], AsyncGenerator[Measured, None]]
-    """The lab's program to compare with."""
 
 
 SWEEPS = {
