@@ -116,9 +116,26 @@ async def test_a_volume_without_its_marks_outlasts_the_survivor_too() -> None:
     world.switch_off(world.node_of("demo-1"))
     await turns(world, 10, seconds=10)
     assert kept <= volumes(world)
-    world.switch_all_on()
+    world.delete_node(world.node_of("demo-1"))
+    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
     await world.settle()
+    assert claim["metadata"]["uid"] in volumes(world)
     assert len(world.healthy_ids()) == 3
+
+
+async def test_the_advice_to_recover_first_says_how_to_keep_a_deleted_volume() -> None:
+    world = await Site.founded(1)
+    await turns(world, 3)
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-1"))
+    for pod in ("demo-1", "demo-2"):
+        world.switch_off(world.node_of(pod))
+    await await_advice(world, "QuorumLost")
+    message = world.condition("Ready")["message"]
+    assert (
+        message.index("claim of demo-1 was deleted")
+        < message.index("Retain")
+        < message.index("recover demo-0")
+    )
 
 
 @pytest.mark.parametrize("operation", ["recover", "detach"])

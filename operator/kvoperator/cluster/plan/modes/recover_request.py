@@ -44,7 +44,8 @@ def _why_not_now(context: Context, ordinal: int | None, begun: Operation | None)
         return f"a recovery from {context.pod_name(begun.ordinal)} is under way"
     if context.view.membership is not None:
         return "the cluster still has a quorum"
-    given_up = {claim.ordinal for claim in context.own_claims if claim.forced_member}
+    begun_s = begun.started_s if begun else 0  # somebody may have removed an older claim's mark
+    given_up = {one.ordinal for one in context.own_claims if one.forced_member or one.created_s < begun_s}
     if ordinal is None or ordinal not in {*known, *given_up}:
         members = ", ".join(map(context.pod_name, known)) or "not known"
         return f"no member has this name; the members are {members}"
@@ -114,8 +115,10 @@ def lost_quorum(context: Context, reason: Reason, problem: str) -> Verdict:
         return advise(reason, f"{problem}. A recovery from {context.pod_name(chosen)} is under way")
     if (best := _best_survivor(context)) is None:
         return advise(reason, problem)
-    if _loses_volume(context, best):
-        problem += f". {how_to_keep_volume(context, best)}"
+    # A recovery stops all pods, so it would complete the user's deletion of any claim.
+    deleted = {claim.ordinal for claim in context.own_claims if claim.is_terminating}
+    for ordinal in sorted(n for n in {best, *deleted} if _loses_volume(context, n)):
+        problem += f". {how_to_keep_volume(context, ordinal)}"
     if len(_leaderless(context)) >= max(2, quorum_of(len(observed.status.member_ids))):
         problem += (
             ". Enough members are running, but they can't elect a leader. Check that they reach each other "
