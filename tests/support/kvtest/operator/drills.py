@@ -133,6 +133,8 @@ async def restore_in_place(world: Site) -> None:
 async def delete_user_while_stopped(world: Site, how: str = "", *, is_recreated: bool | None = None) -> None:
     """No pod may ever accept its password again."""
     world.change_spec({"auth": {"managed": True}})
+    if world.follower.forbids_users(world):
+        world.follower.finish(world)  # a standby gets authentication only with its promotion
     await world.settle()
     add_user(world, "former")
     await until(world, "the user works", lambda: user_condition(world, "former").get("status") == "True")
