@@ -6,7 +6,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, PODS, STATEFUL_SETS
 from kvoperator.model import names
 from kvtest.operator import drills
-from kvtest.operator.advice import await_advice, remedies, run
+from kvtest.operator.advice import await_advice, follow_to_outcome, remedies, run
 from kvtest.operator.copies import become_copy
 from kvtest.operator.mistakes import annotate, scale_stateful_set, turns
 from kvtest.operator.site import Site
@@ -105,6 +105,8 @@ async def test_the_other_volumes_outlast_the_survivor_and_the_advice_leads_to_th
     (remedy,) = remedies(world)
     assert f"{operation}-from=demo-2" in remedy["command"]
     run(world, remedy)
+    if deleted and operation == "recover":  # the deleted claim is a copy too, as long as its pod exists
+        run(world, *await await_advice(world, "Terminating"))
     await world.settle()
 
 
@@ -118,24 +120,57 @@ async def test_a_volume_without_its_marks_outlasts_the_survivor_too() -> None:
     assert kept <= volumes(world)
     world.delete_node(world.node_of("demo-1"))
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
+    run(world, *await await_advice(world, "Terminating"))
     await world.settle()
     assert claim["metadata"]["uid"] in volumes(world)
     assert len(world.healthy_ids()) == 3
 
 
-async def test_the_advice_to_recover_first_says_how_to_keep_a_deleted_volume() -> None:
-    world = await Site.founded(1)
-    await turns(world, 3)
-    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-1"))
-    for pod in ("demo-1", "demo-2"):
-        world.switch_off(world.node_of(pod))
-    await await_advice(world, "QuorumLost")
-    message = world.condition("Ready")["message"]
+@pytest.mark.parametrize("is_lost", [False, True], ids=["on a running node", "on a lost node"])
+@pytest.mark.parametrize("is_accepted", [False, True], ids=["before the request", "after the request"])
+async def test_a_recovery_leaves_the_pod_of_a_deleted_claim_to_the_user(
+    is_accepted: bool, is_lost: bool
+) -> None:
+    world = await begin("recover")
+    if is_lost:
+        world.switch_off(world.node_of("demo-0"))
+        world.now_s += 60  # until Kubernetes has noticed
+        world.run_controllers()
+    if is_accepted:
+        await reach(world, lambda: "operation" in world.status())
+    claim = world.kube.find(CLAIMS, NAMESPACE, "data-demo-0")
+    world.kube.mark_deleted(CLAIMS, claim)
+    await turns(world, 10, seconds=10)
+    assert world.kube.find(CLAIMS, NAMESPACE, "data-demo-0")["metadata"]["uid"] == claim["metadata"]["uid"]
+    message, (remedy,) = world.condition("Ready")["message"], remedies(world)
     assert (
-        message.index("claim of demo-1 was deleted")
-        < message.index("Retain")
-        < message.index("recover demo-0")
+        message.index("claim of demo-0 was deleted") < message.index("Retain") < message.index("delete pod")
     )
+    assert ("--force" in remedy["command"]) == is_lost
+    await follow_to_outcome(world, remedy)
+    assert len(world.healthy_ids()) == 3
+
+
+async def test_another_member_can_be_chosen_while_a_recovery_waits_for_a_deleted_claim() -> None:
+    world = await begin("recover")
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
+    await await_advice(world, "Terminating")
+    for pod in ("demo-0", "demo-1"):
+        world.switch_off(world.node_of(pod))
+    await turns(world, 10, seconds=10)
+    annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
+    await turns(world, 10, seconds=10)
+    assert world.status()["operation"]["target"] == "demo-2"
+    assert "claim of demo-0 was deleted" in world.condition("Ready")["message"]
+
+
+async def test_the_members_start_again_if_the_first_claim_is_deleted_while_a_restore_is_prepared() -> None:
+    world = await begin("restore")
+    await reach(world, lambda: "Preparing" in str(world.kube.find(PODS, NAMESPACE, "demo-0")))
+    world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
+    await world.settle()
+    assert world.status()["restore"]["error"] == "a volume claim was deleted"
+    assert len(world.healthy_ids()) == 3
 
 
 @pytest.mark.parametrize("operation", ["recover", "detach"])

@@ -375,12 +375,7 @@ class World:
         if verb == "delete" and plural == "pods" and obj is not None and is_kept:
             assert self.cluster is not None
             claim = self.claim_of(obj)
-            # A recovery has to stop the members that it gives up, even if the user has deleted their claims.
-            operation = self.status().get("operation", {})
-            is_given_up = (
-                operation.get("type") == "Recover" and operation["target"] != obj["metadata"]["name"]
-            )
-            if claim is not None and "deletionTimestamp" in claim["metadata"] and not is_given_up:
+            if claim is not None and "deletionTimestamp" in claim["metadata"]:
                 self._check_volume(claim, "goes with its pod")
             process = self.processes.get(obj["metadata"]["uid"])
             if process is not None and len(self.voters()) > 1 and not self.is_hibernated():
@@ -421,18 +416,17 @@ class World:
             )
 
     def _check_replicas(self, replicas: int) -> None:
-        """Fail if a member's pod would be scaled away, unless a recovery gave the member up."""
+        """Fail if a member's pod would be scaled away, unless a recovery stops it and its volume stays."""
         workload = self.kube.find(STATEFUL_SETS, NAMESPACE, NAME)
-        if (
-            workload is None
-            or self.cluster is None
-            or (replicas == 0 and self.is_hibernated())
-            or self.status().get("operation", {}).get("type") == "Recover"
-        ):
+        if workload is None or self.cluster is None or (replicas == 0 and self.is_hibernated()):
             return
+        is_recovering = self.status().get("operation", {}).get("type") == "Recover"
         for ordinal in range(replicas, workload["spec"]["replicas"]):
             claim = self.kube.find(CLAIMS, NAMESPACE, names.claim_name(NAME, ordinal))
-            if claim is not None:
+            pod = self.kube.find(PODS, NAMESPACE, names.pod_name(NAME, ordinal))
+            if claim is not None and (
+                not is_recovering or (pod and "deletionTimestamp" in claim["metadata"])
+            ):
                 self._check_volume(claim, "loses its pod")
 
     def _require(self, holds: bool, what: str) -> None:

@@ -1,7 +1,7 @@
 """Whether a recovery may begin, and which member the operator advises for it."""
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
-from kvoperator.cluster.plan.facts.faults import fault_of, has_reported_no_data
+from kvoperator.cluster.plan.facts.faults import fault_of, has_reported_no_data, holds_deleted_volume
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.remedies import by_request
@@ -12,7 +12,14 @@ from kvoperator.model.names import ANNOTATION_RECOVER_FROM
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 
-__all__ = ["has_lost_volume", "how_to_keep_volume", "lost_quorum", "recovery_advice", "take_recover_request"]
+__all__ = [
+    "has_lost_volume",
+    "how_to_keep_volume",
+    "lost_quorum",
+    "pod_of_deleted_claim",
+    "recovery_advice",
+    "take_recover_request",
+]
 
 
 def take_recover_request(context: Context) -> Decision | None:
@@ -115,10 +122,8 @@ def lost_quorum(context: Context, reason: Reason, problem: str) -> Verdict:
         return advise(reason, f"{problem}. A recovery from {context.pod_name(chosen)} is under way")
     if (best := _best_survivor(context)) is None:
         return advise(reason, problem)
-    # A recovery stops all pods, so it would complete the user's deletion of any claim.
-    deleted = {claim.ordinal for claim in context.own_claims if claim.is_terminating}
-    for ordinal in sorted(n for n in {best, *deleted} if _loses_volume(context, n)):
-        problem += f". {how_to_keep_volume(context, ordinal)}"
+    if _loses_volume(context, best):
+        problem += f". {how_to_keep_volume(context, best)}"
     if len(_leaderless(context)) >= max(2, quorum_of(len(observed.status.member_ids))):
         problem += (
             ". Enough members are running, but they can't elect a leader. Check that they reach each other "
@@ -189,9 +194,16 @@ def _can_choose_again(context: Context, begun: Operation) -> bool:
     if begun.step is Step.RESTART_POD:
         return len(context.observed.status.member_ids) == 1 and _needs_unknown_voters(context)
     pod = context.observed.pod(begun.ordinal)
-    is_stuck = pod is None or pod.is_node_lost or not pod.is_running or _needs_unknown_voters(context)
-    should_serve = begun.step in (Step.START_POD, Step.DISCARD_VOLUME)
-    return (should_serve and is_stuck) or has_lost_volume(context, begun)
+    is_down = pod is None or pod.is_node_lost or not pod.is_running
+    if begun.step in (Step.START_POD, Step.DISCARD_VOLUME):
+        return is_down or _needs_unknown_voters(context) or has_lost_volume(context, begun)
+    return (is_down and pod_of_deleted_claim(context) is not None) or has_lost_volume(context, begun)
+
+
+def pod_of_deleted_claim(context: Context) -> ObservedPod | None:
+    """The claim goes with this pod, and may have the last copy of the data. So only the user may stop it."""
+    placed = (pod for pod in context.observed.pods if pod.node)
+    return next((pod for pod in placed if holds_deleted_volume(context.observed, context.view, pod)), None)
 
 
 def has_lost_volume(context: Context, begun: Operation) -> bool:

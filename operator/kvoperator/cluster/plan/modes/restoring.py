@@ -197,11 +197,11 @@ def _swap(context: Context, progress: Progress) -> Decision:
 
 def delete_leftover_pods(context: Context) -> Decision | None:
     """No member starts in a pod of a restore that has failed, or that `kubectl rollout undo` brought back."""
-    for pod in context.observed.pods:
+    for pod in pods.restartable(context):
         is_stuck = pod.restore.step == Phase.PREPARING or (
             pod.restore.step and pod.cause is Reason.INIT_FAILED
         )
-        if is_stuck and not pod.is_terminating:
+        if is_stuck:
             deletion = DeletePod(name=pod.name, uid=pod.uid, why="its restore has ended")
             return apply_workload(context) or act(deletion, f"replacing pod {pod.name}")
     return None

@@ -11,7 +11,7 @@ from kvoperator.model.actions import DeletePod
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ObservedPod
 
-__all__ = ["delete_ended_pods", "delete_stuck_outdated_pods", "wait_for_pods"]
+__all__ = ["delete_ended_pods", "delete_stuck_outdated_pods", "restartable", "wait_for_pods"]
 
 _STUCK_REASONS: Final = frozenset(
     {
@@ -32,7 +32,7 @@ _STUCK_REASONS: Final = frozenset(
 
 def delete_ended_pods(context: Context) -> Decision | None:
     """Delete pods that failed or were evicted. Their successors get the same volumes."""
-    for pod in _restartable(context):
+    for pod in restartable(context):
         if pod.phase in ("Failed", "Succeeded"):
             action = DeletePod(name=pod.name, uid=pod.uid, why=f"it has ended ({pod.message or pod.phase})")
             return act(action, f"replacing ended pod {pod.name}")
@@ -44,7 +44,7 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
 
     Such a pod runs no member, so no quorum depends on it.
     """
-    for pod in _restartable(context):
+    for pod in restartable(context):
         is_stuck = not pod.is_running and pod.waiting_reason in _STUCK_REASONS
         if pod.waiting_reason == "ContainerCreating" and pod.last_exit is not None:
             is_stuck = False  # its node has restarted, and the member comes back by itself
@@ -70,7 +70,7 @@ def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
     return workload.restore_inputs is None or drift(workload.restore_inputs, pod.restore_inputs) is not None
 
 
-def _restartable(context: Context) -> list[ObservedPod]:
+def restartable(context: Context) -> list[ObservedPod]:
     """The pods that a restart may help.
 
     If a member's volume claim was deleted, `repair` replaces the member once there is a quorum.
