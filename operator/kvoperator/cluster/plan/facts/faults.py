@@ -11,7 +11,7 @@ from kvoperator.manifests.workload import STATE_EXISTING
 from kvoperator.model.observed import ExitCode, Observed, ObservedPod
 from kvoperator.model.refusals import find_reason
 
-__all__ = ["Fault", "fault_of", "has_reported_no_data", "holds_deleted_volume"]
+__all__ = ["Fault", "fault_of", "has_reported_no_data", "holds_deleted_volume", "pod_of_deleted_claim"]
 
 _SENTENCES = {
     ExitCode.DATA_LOST: "its volume is empty",
@@ -54,6 +54,12 @@ def holds_deleted_volume(observed: Observed, view: ClusterView, pod: ObservedPod
         has_existed = STATE_EXISTING in (pod.initial_state, initial_state(observed))
         return observed.status.cluster_id is not None or (has_existed and not is_copy(observed))
     return member is not None and member.has_started
+
+
+def pod_of_deleted_claim(observed: Observed, view: ClusterView) -> ObservedPod | None:
+    """The claim goes with this pod, and may have the last copy of the data. So only the user may stop it."""
+    placed = (pod for pod in observed.pods if pod.node)
+    return next((pod for pod in placed if holds_deleted_volume(observed, view, pod)), None)
 
 
 def has_reported_no_data(pod: ObservedPod | None, since_s: float) -> bool:

@@ -1,7 +1,7 @@
 """Whether a recovery may begin, and which member the operator advises for it."""
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
-from kvoperator.cluster.plan.facts.faults import fault_of, has_reported_no_data, holds_deleted_volume
+from kvoperator.cluster.plan.facts.faults import fault_of, has_reported_no_data, pod_of_deleted_claim
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.remedies import by_request
@@ -12,14 +12,7 @@ from kvoperator.model.names import ANNOTATION_RECOVER_FROM
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
 
-__all__ = [
-    "has_lost_volume",
-    "how_to_keep_volume",
-    "lost_quorum",
-    "pod_of_deleted_claim",
-    "recovery_advice",
-    "take_recover_request",
-]
+__all__ = ["has_lost_volume", "how_to_keep_volume", "lost_quorum", "recovery_advice", "take_recover_request"]
 
 
 def take_recover_request(context: Context) -> Decision | None:
@@ -197,13 +190,8 @@ def _can_choose_again(context: Context, begun: Operation) -> bool:
     is_down = pod is None or pod.is_node_lost or not pod.is_running
     if begun.step in (Step.START_POD, Step.DISCARD_VOLUME):
         return is_down or _needs_unknown_voters(context) or has_lost_volume(context, begun)
-    return (is_down and pod_of_deleted_claim(context) is not None) or has_lost_volume(context, begun)
-
-
-def pod_of_deleted_claim(context: Context) -> ObservedPod | None:
-    """The claim goes with this pod, and may have the last copy of the data. So only the user may stop it."""
-    placed = (pod for pod in context.observed.pods if pod.node)
-    return next((pod for pod in placed if holds_deleted_volume(context.observed, context.view, pod)), None)
+    is_waiting = pod_of_deleted_claim(context.observed, context.view) is not None
+    return (is_down and is_waiting) or has_lost_volume(context, begun)
 
 
 def has_lost_volume(context: Context, begun: Operation) -> bool:

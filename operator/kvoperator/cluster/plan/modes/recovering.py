@@ -13,12 +13,9 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import REQUEUE_ACTED_S, Context, Decision, act, continue_operation, wait
+from kvoperator.cluster.plan.facts.faults import pod_of_deleted_claim
 from kvoperator.cluster.plan.facts.quorum import tolerates_restart
-from kvoperator.cluster.plan.modes.recover_request import (
-    has_lost_volume,
-    how_to_keep_volume,
-    pod_of_deleted_claim,
-)
+from kvoperator.cluster.plan.modes.recover_request import has_lost_volume, how_to_keep_volume
 from kvoperator.cluster.plan.remedies import by_deleting
 from kvoperator.cluster.plan.steps.start_again import StartAgain, other_choice, with_data
 from kvoperator.cluster.plan.steps.volumes import deletion_of
@@ -179,10 +176,9 @@ def _end(message: str) -> Decision:
 
 
 def _stop_all(context: Context, operation: Operation) -> Decision | None:
-    if pod := pod_of_deleted_claim(context):
-        purpose, force = (
-            ("Then, if its node is switched off", " --force") if pod.is_node_lost else ("Then", "")
-        )
+    if pod := pod_of_deleted_claim(context.observed, context.view):
+        purpose = "Then, if its node is switched off" if pod.is_node_lost else "Then"
+        force = " --force" if pod.is_node_lost else ""
         remedy = by_deleting(context.observed, purpose, f"pod {pod.name}{force}", Outcome.MAY_LOSE_WRITES)
         problem = f"the recovery waits. {how_to_keep_volume(context, pod.ordinal)}"
         return wait(problem, remedy, reason=Reason.TERMINATING)

@@ -17,10 +17,11 @@ from kvoperator.cluster.plan.decision import (
     act,
     wait,
 )
-from kvoperator.cluster.plan.facts.faults import fault_of, holds_deleted_volume
+from kvoperator.cluster.plan.facts.faults import fault_of
 from kvoperator.cluster.plan.facts.origin import is_copy
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving, roll_out
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
+from kvoperator.cluster.plan.steps.pods import restartable
 from kvoperator.manifests.images import node_image, version_of, with_image
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
@@ -274,12 +275,8 @@ def _replace_hung_pod(context: Context, upgrade: Upgrade, pods: Sequence[Observe
     wanted = node_image(context.spec.image, context.images.node)
     good_versions = (version_of(upgrade.old_image), version_of(wanted))
     is_forced = _is_forced(context.spec, upgrade)
-    for pod in pods:
-        if (
-            pod.is_terminating
-            or not context.is_outdated(pod)
-            or holds_deleted_volume(context.observed, context.view, pod)
-        ):
+    for pod in restartable(context):
+        if pod not in pods or not context.is_outdated(pod):
             continue
         has_bad_image = is_forced or version_of(pod.image) not in good_versions
         if has_bad_image and (not pod.is_ready or len(context.observed.pods) == 1):
