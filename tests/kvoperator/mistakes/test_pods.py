@@ -2,6 +2,7 @@
 
 import pytest
 from kvoperator.clients.kube import (
+    CLAIMS,
     CLUSTERS,
     EVENTS,
     PODS,
@@ -12,6 +13,7 @@ from kvoperator.clients.kube import (
 from kvoperator.clients.member import MemberApi
 from kvoperator.errors import MemberError
 from kvoperator.model import names
+from kvtest.operator.advice import remedies, run
 from kvtest.operator.mistakes import (
     annotate,
     identities,
@@ -216,3 +218,30 @@ async def test_a_member_whose_node_restarts_during_a_rollout_keeps_its_spec() ->
     live = world.kube.find(PODS, NAMESPACE, pod["metadata"]["name"])
     assert live is not None
     assert "deletionTimestamp" not in live["metadata"]
+
+
+async def test_a_volume_without_its_label_still_shows_that_the_cluster_was_founded() -> None:
+    world = await settled()
+    former_id = world.cluster.id
+    scale_stateful_set(world, 0)
+    for _ in range(4):
+        world.run_controllers()
+    first, *others = world.kube.all(CLAIMS, NAMESPACE)
+    world.kube.remove(CLAIMS, first)
+    for claim in others:
+        world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["labels"].pop(names.LABEL_CLUSTER_UID))
+    world.kube.update(
+        STATEFUL_SETS,
+        world.kube.find(STATEFUL_SETS, NAMESPACE, NAME),
+        lambda one: one["spec"]["template"]["metadata"]["annotations"].update(
+            {names.ANNOTATION_INITIAL_STATE: "new"}
+        ),
+    )
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
+    await turns(world, 20, seconds=5)
+    (remedy,) = remedies(world)
+    assert remedy["command"].startswith("kubectl label pvc data-demo-1 ")
+    run(world, remedy)
+    await turns(world, 10)
+    assert world.status()["clusterID"] == f"{former_id:x}"
+    assert identities(world)["data-demo-1"] in world.running_ids()

@@ -267,3 +267,16 @@ async def test_a_lost_quorum_is_named_while_the_client_service_waits_for_authent
     assert f"{names.ANNOTATION_RECOVER_FROM}=demo-" in world.condition("Ready")["message"]
     await recover(administrator)
     assert world.kube.find(SERVICES, NAMESPACE, NAME) is not None
+
+
+async def test_a_recovery_goes_on_if_nothing_but_its_stopped_member_knows_the_cluster_id() -> None:
+    world = await half_recovered()
+    former_id = world.cluster.id
+    scale_stateful_set(world, 0)
+    for _ in range(4):
+        world.run_controllers()
+    for claim in list(world.kube.all(CLAIMS, NAMESPACE)):
+        world.kube.update(CLAIMS, claim, lambda one: one["metadata"].update(annotations={}))
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
+    await world.settle()
+    assert world.status()["clusterID"] == f"{former_id:x}"

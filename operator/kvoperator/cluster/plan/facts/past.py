@@ -16,18 +16,14 @@ def initial_state(observed: Observed) -> str:
     volumes can still show that: there is a volume of a later member, or one on which a member has run.
     """
     workload = observed.workload
+    claims = [claim for claim in observed.claims if claim.cluster_uid in (None, observed.uid)]
+    later = (claim for claim in claims if claim.cluster_uid is not None and claim.ordinal > 0)
     was_founded = (
         observed.status.cluster_id is not None
         or (workload is not None and workload.initial_state == STATE_EXISTING)
-        or any(
-            claim.cluster_uid == observed.uid
-            and (
-                claim.member_id is not None
-                # If somebody scales the StatefulSet of a new cluster, it makes such volumes too.
-                or (claim.ordinal > 0 and (workload is None or claim.created_s < workload.created_s))
-            )
-            for claim in observed.claims
-        )
+        or any(claim.member_id is not None for claim in claims)
+        # If somebody scales the StatefulSet of a new cluster, it makes later volumes too.
+        or any(workload is None or claim.created_s < workload.created_s for claim in later)
     )
     return STATE_EXISTING if was_founded else STATE_NEW
 

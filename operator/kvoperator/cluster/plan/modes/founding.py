@@ -65,6 +65,8 @@ def record_cluster_id(context: Context) -> Decision | None:
             cluster_id=found.pop(),
             requeue_after_s=REQUEUE_ACTED_S,
         )
+    if context.mode is Mode.RECOVERING:
+        return None  # the recovery starts the member that knows the ID
     # Adopted volumes may all be empty. Then no member may found a cluster, and none ever answers.
     lost = report_lost_volumes(context) if context.mode is Mode.SERVING else None
     return lost or _wait_for_founder(context)

@@ -118,7 +118,8 @@ def _advise_label(context: Context, used: Sequence[ObservedClaim]) -> Decision |
     observed = context.observed
     ids = {observed.status.cluster_id, *(claim.cluster_id for claim in context.own_claims)} - {None}
     for claim in observed.claims:
-        if claim not in used and claim.cluster_uid is None and claim.cluster_id in ids:
+        may_be_own = claim.cluster_id in ids if ids else claim.cluster_id is not None
+        if claim not in used and claim.cluster_uid is None and may_be_own:
             problem = f"only {claim.name} may still have the data, but it has lost its label"
             label = f"kubectl label pvc {claim.name} {LABEL_CLUSTER_UID}={observed.uid}"
             remedy = Remedy("To start its member", f"{label} -n {observed.namespace}")
