@@ -278,5 +278,7 @@ async def test_a_recovery_goes_on_if_nothing_but_its_stopped_member_knows_the_cl
     for claim in list(world.kube.all(CLAIMS, NAMESPACE)):
         world.kube.update(CLAIMS, claim, lambda one: one["metadata"].update(annotations={}))
     world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))
+    await world.operator_pass()
+    assert world.condition("Available")["reason"] == "QuorumLost"
     await world.settle()
     assert world.status()["clusterID"] == f"{former_id:x}"

@@ -10,6 +10,7 @@ from typing import Final
 from kvoperator.cluster.plan.decision import START_S, Context, Decision, wait
 from kvoperator.cluster.plan.facts.faults import has_reported_no_data
 from kvoperator.cluster.plan.facts.mode import Mode
+from kvoperator.cluster.plan.facts.past import former_id
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_recreating, fresh_start
 from kvoperator.manifests.images import is_first_version, max_revision, node_image
 from kvoperator.manifests.metadata import short_hash
@@ -20,7 +21,7 @@ from kvoperator.model.names import ANNOTATION_RESTORE, LABEL_CLUSTER_UID
 from kvoperator.model.observed import ExitCode, Observed, ObservedClaim, ObservedPod, hex_id
 from kvoperator.model.reading import SpecError
 from kvoperator.model.restore import Failure, Phase, RestoreRequest, before_archive, in_gap, parse_request
-from kvoperator.model.status import from_timestamp
+from kvoperator.model.status import from_timestamp, parse_id
 
 __all__ = ["has_lost_volumes", "new_request", "refusal", "report_lost_volumes"]
 
@@ -116,11 +117,12 @@ def report_lost_volumes(context: Context) -> Decision | None:
 
 def _advise_label(context: Context, used: Sequence[ObservedClaim]) -> Decision | None:
     observed = context.observed
-    ids = {observed.status.cluster_id, *(claim.cluster_id for claim in context.own_claims)} - {None}
+    marked = (claim.cluster_id for claim in context.own_claims)
+    ids = {observed.status.cluster_id, parse_id(former_id(observed)), *marked} - {None}
     for claim in observed.claims:
         may_be_own = claim.cluster_id in ids if ids else claim.cluster_id is not None
         if claim not in used and claim.cluster_uid is None and may_be_own:
-            problem = f"only {claim.name} may still have the data, but it has lost its label"
+            problem = f"{claim.name} may still have the data, but it has lost its label"
             label = f"kubectl label pvc {claim.name} {LABEL_CLUSTER_UID}={observed.uid}"
             remedy = Remedy("To start its member", f"{label} -n {observed.namespace}")
             return wait(problem, remedy, reason=Reason.VOLUMES_MISSING)

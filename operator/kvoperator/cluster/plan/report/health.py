@@ -117,6 +117,8 @@ def _available(context: Context, decision: Decision) -> Judged:
     if view.foreign_cluster_id is not None:
         message = f"cluster {view.foreign_cluster_id:x} answers instead of this one"
         return ConditionStatus.UNKNOWN, Verdict(Reason.CLUSTER_ID_MISMATCH, message)
+    if context.mode is Mode.RECOVERING and observed.status.cluster_id is None and view.membership is None:
+        return False, Verdict(Reason.QUORUM_LOST, decision.message, decision.remedies)
     has_service = ChildKind.CLIENT_SERVICE in observed.children
     # Members may answer before there is a client Service. But a Service that waits for authentication never
     # comes without a quorum, and must not hide that the quorum is lost.
