@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.cluster.plan.modes import restore_request
-from kvoperator.model.names import ANNOTATION_IDENTITY, ANNOTATION_RESTORE
+from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED, ANNOTATION_IDENTITY, ANNOTATION_RESTORE
 from kvtest.operator import drills
 from kvtest.operator.accounts import add_user
 from kvtest.operator.archiver import BACKUP
@@ -183,6 +183,18 @@ async def test_a_standby_is_not_restored_even_without_spec_follow() -> None:
     lose_volumes(world)
     await turns(world, 3, seconds=30)
     await until(world, "Restored")
+
+
+async def test_a_standby_that_never_settles_is_known_without_spec_follow() -> None:
+    world = await running(1, backup=BACKUP, follow=FOLLOW)
+    world.max_claims = 1
+    world.set_replicas(3)
+    await turns(world, 3)
+    (claim,) = world.kube.all(CLAIMS, NAMESPACE)
+    mark = ANNOTATION_HAS_FOLLOWED  # the operator of 0.2.0 set none
+    world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["annotations"].pop(mark, None))
+    await without_spec_follow(world)
+    assert world.condition("Following")["reason"] == "FollowRemoved"
 
 
 @pytest.mark.parametrize("has_follow", [True, False])

@@ -44,6 +44,11 @@ SETTLED: Final = Decision(
 )
 
 
+def _mark_unless_ready(context: Context) -> Decision | None:
+    """A standby may never settle. One that is Ready gets the mark last, so that it stays Ready."""
+    return None if context.observed.was_ready else marks.mark_standby(context)
+
+
 def _mark_for_later(context: Context) -> Decision | None:
     """Only a later KVCluster needs these marks, so the cluster is as specified without them."""
     marking = marks.mark_homes(context) or marks.mark_standby(context)
