@@ -364,6 +364,11 @@ class Observed:
         return next((claim for claim in self.claims if claim.ordinal == ordinal), None)
 
     @property
+    def presumed_claims(self) -> list[ObservedClaim]:
+        """The claims of this KVCluster, and those that have no label or have lost it."""
+        return [claim for claim in self.claims if claim.cluster_uid in (None, self.uid)]
+
+    @property
     def was_ready(self) -> bool:
         """Whether the last status says Ready for the present spec."""
         ready = self.status.condition(ConditionType.READY)

@@ -20,6 +20,7 @@ from kvtest.operator.mistakes import (
     pod_uids,
     scale_stateful_set,
     settled,
+    stop_all_pods,
     the_cluster,
     turns,
 )
@@ -223,9 +224,7 @@ async def test_a_member_whose_node_restarts_during_a_rollout_keeps_its_spec() ->
 async def test_a_volume_without_its_label_still_shows_that_the_cluster_was_founded() -> None:
     world = await settled()
     former_id = world.cluster.id
-    scale_stateful_set(world, 0)
-    for _ in range(4):
-        world.run_controllers()
+    stop_all_pods(world)
     first, *others = world.kube.all(CLAIMS, NAMESPACE)
     world.kube.remove(CLAIMS, first)
     for claim in others:

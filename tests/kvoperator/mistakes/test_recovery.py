@@ -13,6 +13,7 @@ from kvtest.operator.mistakes import (
     pod_uids,
     scale_stateful_set,
     settled,
+    stop_all_pods,
     the_cluster,
     turns,
 )
@@ -272,9 +273,7 @@ async def test_a_lost_quorum_is_named_while_the_client_service_waits_for_authent
 async def test_a_recovery_goes_on_if_nothing_but_its_stopped_member_knows_the_cluster_id() -> None:
     world = await half_recovered()
     former_id = world.cluster.id
-    scale_stateful_set(world, 0)
-    for _ in range(4):
-        world.run_controllers()
+    stop_all_pods(world)
     for claim in list(world.kube.all(CLAIMS, NAMESPACE)):
         world.kube.update(CLAIMS, claim, lambda one: one["metadata"].update(annotations={}))
     world.kube.update(CLUSTERS, the_cluster(world), lambda one: one.update(status={}))

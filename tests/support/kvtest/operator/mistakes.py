@@ -88,6 +88,12 @@ def scale_stateful_set(world: World, replicas: int) -> None:
     world.kube.update(STATEFUL_SETS, workload, lambda one: one["spec"].update(replicas=replicas))
 
 
+def stop_all_pods(world: World) -> None:
+    scale_stateful_set(world, 0)
+    for _ in range(4):
+        world.run_controllers()
+
+
 def lose_node(world: World, name: str) -> None:
     """The kubelet of the pod's node reports nothing any more, and stops no pods."""
     run_kubelet = world.run_kubelet

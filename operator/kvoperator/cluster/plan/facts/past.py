@@ -15,8 +15,7 @@ def initial_state(observed: Observed) -> str:
     It may found one only if nothing shows that the cluster existed before. If the status was lost, the
     volumes can still show that: there is a volume of a later member, or one on which a member has run.
     """
-    workload = observed.workload
-    claims = [claim for claim in observed.claims if claim.cluster_uid in (None, observed.uid)]
+    workload, claims = observed.workload, observed.presumed_claims
     later = (claim for claim in claims if claim.cluster_uid is not None and claim.ordinal > 0)
     was_founded = (
         observed.status.cluster_id is not None

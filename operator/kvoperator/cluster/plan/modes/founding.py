@@ -21,6 +21,7 @@ __all__ = [
     "is_founder_silent",
     "last_known_members",
     "record_cluster_id",
+    "wait_for_cluster_id",
     "wait_for_restore",
 ]
 
@@ -65,8 +66,12 @@ def record_cluster_id(context: Context) -> Decision | None:
             cluster_id=found.pop(),
             requeue_after_s=REQUEUE_ACTED_S,
         )
-    if context.mode is Mode.RECOVERING:
-        return None  # the recovery starts the member that knows the ID
+    return None
+
+
+def wait_for_cluster_id(context: Context) -> Decision | None:
+    if (recording := record_cluster_id(context)) or context.observed.status.cluster_id is not None:
+        return recording
     # Adopted volumes may all be empty. Then no member may found a cluster, and none ever answers.
     lost = report_lost_volumes(context) if context.mode is Mode.SERVING else None
     return lost or _wait_for_founder(context)
@@ -150,5 +155,5 @@ def wait_for_restore(context: Context) -> Decision | None:
         return None
     if context.view.membership is not None:
         # The first member has restored the snapshot and serves, so nothing needs the KVSnapshot any more.
-        return record_cluster_id(context)
+        return wait_for_cluster_id(context)
     return wait(source.reason, reason=Reason.RESTORING)

@@ -193,9 +193,9 @@ def _start(context: Context, ordinal: int) -> Decision | None:
 
 def _mark_former(context: Context, chosen: str) -> Decision | None:
     """Write the chosen member's name on all other volumes. An empty name clears the marks."""
-    for claim in context.observed.claims:
+    for claim in context.observed.presumed_claims:
         mark = "" if context.pod_name(claim.ordinal) == chosen else chosen
-        if claim.cluster_uid in (None, context.observed.uid) and claim.forced_member != mark:
+        if claim.forced_member != mark:
             annotations = {ANNOTATION_FORCED_MEMBER: mark}
             action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
             # A recovery can do without marks. But a mark that stays would start the recovery again.
@@ -253,8 +253,7 @@ def _eviction(context: Context, step: Step, pod: ObservedPod, why: str) -> Actio
 
 
 def _discard_former(context: Context, operation: Operation) -> Decision | None:
-    own = (claim for claim in context.observed.claims if claim.cluster_uid in (None, context.observed.uid))
-    others = [claim for claim in own if claim.ordinal != operation.ordinal]
+    others = [claim for claim in context.observed.presumed_claims if claim.ordinal != operation.ordinal]
     if copies := with_data(context, others):
         return _continue_alone(context, operation) or _STEPS.discard(context, operation.ordinal, copies)
     return _STEPS.run_only(context, 0) or _STEPS.discard(context, operation.ordinal, others)
