@@ -189,7 +189,7 @@ async def test_a_standby_that_never_settles_is_known_without_spec_follow() -> No
     world = await running(1, backup=BACKUP, follow=FOLLOW)
     world.max_claims = 1
     world.set_replicas(3)
-    await turns(world, 3)
+    await turns(world, 3, seconds=20)
     (claim,) = world.kube.all(CLAIMS, NAMESPACE)
     mark = ANNOTATION_HAS_FOLLOWED  # the operator of 0.2.0 set none
     world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["annotations"].pop(mark, None))

@@ -12,6 +12,7 @@ from kvoperator.clients.kube import (
     ResourceType,
 )
 from kvoperator.model import names
+from kvtest.operator.follower import FOLLOW
 from kvtest.operator.mistakes import pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
 
@@ -51,6 +52,14 @@ async def test_a_policy_that_forbids_to_label_objects_does_not_stop_a_cluster_fr
         assert the_cluster(world)["metadata"]["annotations"] == annotations
     else:
         assert f"a policy refuses to patch {resource.plural}" in world.condition("Ready")["message"]
+
+
+async def test_refused_marks_on_one_volume_do_not_take_turns() -> None:
+    world = await settled(1, follow=FOLLOW)
+    world.forbidden["patch", CLAIMS.plural] = 403
+    world.set_replicas(3)
+    await turns(world, 80)
+    assert len(world.voters()) == 3
 
 
 async def test_a_new_spec_restarts_no_member_while_a_policy_refuses_it() -> None:

@@ -121,13 +121,13 @@ MODES: Final = {
             drain.end_stuck_drains,
             membership.start_pods_ahead,
             marks.mark_claims,
-            _mark_unless_ready,
             recover_request.take_recover_request,
             recovering.delete_pods_of_other_steps,
             upgrade.watch,
             restore_request.report_lost_volumes,
             # All rules below need the member list.
             membership.wait_for_members,
+            _mark_unless_ready,
             # Volumes grow first, because a new member may need the space.
             storage.replace_template,
             storage.resize_volumes,
