@@ -5,9 +5,12 @@ member list. An action whose effect is already there succeeds.
 """
 
 from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import assert_never
 
+from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
+from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SNAPSHOTS, KubeApi, Manifest, resource_of
 from kvoperator.cluster.plan.decision import Context
@@ -36,7 +39,7 @@ from kvoperator.model.actions import (
 from kvoperator.model.names import client_url
 from kvoperator.model.observed import Observed
 
-__all__ = ["act", "act_on_cluster", "healthy_endpoints"]
+__all__ = ["act", "act_on_cluster", "cluster_accounts", "healthy_endpoints"]
 
 
 async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
@@ -56,6 +59,13 @@ def healthy_endpoints(context: Context) -> tuple[str, ...]:
         for ordinal, member in view.by_ordinal.items()
         if not member.is_learner and member.id in view.healthy_ids
     )
+
+
+async def cluster_accounts(
+    context: Context, tools: Tools, *, logs_in: bool = True
+) -> AbstractAsyncContextManager[AccountsApi]:
+    endpoints = healthy_endpoints(context)
+    return await open_accounts(tools, context.observed.namespace, context.spec, endpoints, logs_in=logs_in)
 
 
 async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[Event]:

@@ -21,6 +21,7 @@ from kvoperator.clients.kube import (
     KubeReader,
     Manifest,
     ResourceType,
+    stem_of,
 )
 from kvoperator.clients.member import MemberReport
 from kvoperator.clients.objects import claim_from, mounts_claim, pod_from, workload_from
@@ -60,10 +61,11 @@ async def observe_objects(
     """What Kubernetes knows about the cluster."""
     metadata = cluster["metadata"]
     name, namespace, uid = metadata["name"], metadata["namespace"], metadata["uid"]
+    labels = names.selector_labels(name)
     live, pods, claims = await asyncio.gather(
         _children(kube, namespace, name),
-        kube.list(PODS, namespace, labels=names.selector_labels(name), stem=names.pod_stem(name)),
-        kube.list(CLAIMS, namespace, labels=names.selector_labels(name), stem=names.claim_stem(name)),
+        kube.list(PODS, namespace, labels=labels, stem=stem_of(names.pod_name(name, 0))),
+        kube.list(CLAIMS, namespace, labels=labels, stem=stem_of(names.claim_name(name, 0))),
     )
     stateful_set = live.get(ChildKind.STATEFUL_SET)
     account_name = own_account_name(cluster, live.get(ChildKind.SERVICE_ACCOUNT), stateful_set)

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeReader, Manifest
+from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeReader
 from kvoperator.clients.objects import pod_from
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL
@@ -32,7 +32,8 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
         pod_name = reader_name(name, ordinal)
         # A StatefulSet lets go of a pod that has lost its labels, and can't create another of that name.
         pod = None if pod_name in by_name else await kube.get(PODS, namespace, pod_name)
-        if pod is not None and _is_reader(pod, name):
+        # A voter of the cluster `NAME-reader` has a reader's name, but another headless Service.
+        if pod is not None and pod["spec"].get("subdomain") == names.headless_name(name):
             by_name[pod_name] = pod
             if not selector.items() <= (pod["metadata"].get("labels") or {}).items():
                 unlabelled.add(pod_name)
@@ -47,8 +48,3 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
         refusals={pod_name: one.get(ANNOTATION_REFUSAL, "") for pod_name, one in notes.items()},
         added_s={pod_name: from_timestamp(one.get(ANNOTATION_ADDED_AT)) for pod_name, one in notes.items()},
     )
-
-
-def _is_reader(pod: Manifest, cluster: str) -> bool:
-    """A voter of the cluster `NAME-reader` has a reader's name, but another headless Service."""
-    return bool(pod["spec"].get("subdomain") == names.headless_name(cluster))

@@ -35,17 +35,13 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
             managed.add(name)
         data = (secret or {}).get("data") or {}
         if all(data.get(key) for key in ("tls.crt", "tls.key", "ca.crt")):
-            authorities[name] = authorities_in(data)
+            authorities[name] = authorities_in(data["ca.crt"])
         else:
             missing.add(name)
     return ObservedTls(authorities=authorities, missing=frozenset(missing), managed=frozenset(managed))
 
 
-def authorities_in(data: dict[str, str]) -> str:
-    """The CAs that a member finds in a Secret's data, as plain PEM."""
-    return _plain_pem(data["ca.crt"])
-
-
 @lru_cache(maxsize=1024)
-def _plain_pem(encoded: str) -> str:
+def authorities_in(encoded: str) -> str:
+    """The CAs that a member finds in a Secret's ca.crt, as plain PEM."""
     return b"".join(plain_certificates(base64.b64decode(encoded))).decode()

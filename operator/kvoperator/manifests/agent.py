@@ -9,7 +9,7 @@ from kvoperator.manifests.security import container_security, pod_security
 from kvoperator.model import names
 from kvoperator.model.places import S3Bucket, S3Object, VolumeFile
 from kvoperator.model.quantity import parse_quantity
-from kvoperator.model.spec import ClusterSpec, TlsSpec
+from kvoperator.model.spec import ClusterSpec
 
 __all__ = [
     "CLIENT_TLS_MOUNT",
@@ -19,7 +19,6 @@ __all__ = [
     "agent_pod",
     "agent_resources",
     "claim_labels",
-    "client_tls_volume",
     "near_archiver",
     "secret_env",
     "single_pod_spec",
@@ -127,10 +126,6 @@ def secret_env(secret: str, keys: Mapping[str, str], *, is_optional: bool = Fals
         {"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key, **rest}}}
         for name, key in keys.items()
     ]
-
-
-def client_tls_volume(tls: TlsSpec) -> Manifest:
-    return {"name": "operator-tls", "secret": {"secretName": tls.operator_secret, "defaultMode": 0o440}}
 
 
 def agent_container(

@@ -168,15 +168,6 @@ def claim_name(cluster: str, ordinal: int) -> str:
     return f"data-{cluster}-{ordinal}"
 
 
-def pod_stem(cluster: str) -> str:
-    """The pods' names without their numbers."""
-    return pod_name(cluster, 0).removesuffix("-0")
-
-
-def claim_stem(cluster: str) -> str:
-    return claim_name(cluster, 0).removesuffix("-0")
-
-
 def headless_name(cluster: str) -> str:
     return f"{cluster}-peers"
 

@@ -8,7 +8,6 @@ from kvoperator.manifests.agent import (
     agent_labels,
     agent_pod,
     agent_resources,
-    client_tls_volume,
     near_archiver,
     secret_env,
     storage_of,
@@ -51,7 +50,8 @@ def snapshot_job(
     if cluster.tls is not None:
         args.append(f"--tls-dir={CLIENT_TLS_MOUNT}")
         mounts.append({"name": "operator-tls", "mountPath": CLIENT_TLS_MOUNT, "readOnly": True})
-        volumes.append(client_tls_volume(cluster.tls))
+        secret = {"secretName": cluster.tls.operator_secret, "defaultMode": 0o440}
+        volumes.append({"name": "operator-tls", "secret": secret})
     env = list(storage.env)
     if cluster.auth_secret is not None:
         env.extend(

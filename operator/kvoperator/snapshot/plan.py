@@ -117,9 +117,7 @@ def _before_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) ->
         message = Reader(observed.status, "status").text("message") or ""
         status = _status(observed, now_s, SnapshotPhase.PENDING, message)
         return SnapshotPlan(status=status, job=job, phase=SnapshotPhase.PENDING, requeue_after_s=_CREATED_S)
-    problem = (
-        observed.job_problem or observed.cluster_problem or f"KVCluster {spec.cluster_name} is not available"
-    )
+    problem = observed.job_problem or observed.cluster_problem
     if now_s - observed.created_s >= spec.active_deadline_s:
         return _ended(
             observed, now_s, SnapshotPhase.FAILED, f"{problem}; gave up after {spec.active_deadline_s} s"

@@ -19,4 +19,4 @@ from kvtest.pki import Issued, authority
 )
 def test_exactly_the_trusted_ca_is_found(save: Callable[[Issued], bytes]) -> None:
     ca = authority()
-    assert authorities_in({"ca.crt": base64.b64encode(save(ca)).decode()}) == ca.pem.decode()
+    assert authorities_in(base64.b64encode(save(ca)).decode()) == ca.pem.decode()

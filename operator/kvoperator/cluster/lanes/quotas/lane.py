@@ -1,16 +1,13 @@
 """The entry of this lane in the table: it lists the rules and the KVUsers, and changes rules."""
 
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
 from typing import Final
 
-from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.base.user_home import home_of
-from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import USERS, KubeReader
-from kvoperator.cluster.act import healthy_endpoints
+from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
 from kvoperator.cluster.lanes.quotas import plan
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.metadata import is_deleted
@@ -41,7 +38,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
     is_used = spec.quotas or users or is_standby or "quotas" in observed.status.sections
     if check.basis != basis or abs(context.now_s - check.time_s) >= (_LOOK_S if is_used else _IDLE_LOOK_S):
         try:
-            async with await _accounts(context, tools) as accounts:
+            async with await cluster_accounts(context, tools) as accounts:
                 check.stored = await accounts.quotas()
         except MemberError as error:
             return plan.plan_unchecked(context, users, str(error))
@@ -62,15 +59,11 @@ async def _users(kube: KubeReader, namespace: str, cluster: str) -> list[UserQuo
     return sorted(found, key=lambda one: one.name)
 
 
-async def _accounts(context: Context, tools: Tools) -> AbstractAsyncContextManager[AccountsApi]:
-    return await open_accounts(tools, context.observed.namespace, context.spec, healthy_endpoints(context))
-
-
 async def _act(action: plan.ChangeQuotas, context: Context, tools: Tools) -> Sequence[Event]:
     key = context.observed.namespace, context.observed.name
     check = tools.known_quotas.pop(key, QuotaCheck())
     try:
-        async with await _accounts(context, tools) as accounts:
+        async with await cluster_accounts(context, tools) as accounts:
             if (await accounts.quotas()).rules != action.before:
                 raise KubeConflictError("somebody has just changed a quota", code=409)
             for prefix, rule in action.steps:

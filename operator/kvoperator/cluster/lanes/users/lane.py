@@ -1,17 +1,15 @@
 """The entry of this lane in the table: it lists the roles and the KVUsers, and removes or admits accounts."""
 
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.base.user_home import home_of
-from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import USERS, KubeReader
-from kvoperator.cluster.act import healthy_endpoints
+from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.lanes.users import plan
 from kvoperator.cluster.metadata import is_deleted
@@ -59,21 +57,14 @@ async def _kvusers(kube: KubeReader, namespace: str, *, skips_new: bool = False)
     return found
 
 
-async def _accounts(
-    context: Context, tools: Tools, *, logs_in: bool = True
-) -> AbstractAsyncContextManager[AccountsApi]:
-    endpoints = healthy_endpoints(context)
-    return await open_accounts(tools, context.observed.namespace, context.spec, endpoints, logs_in=logs_in)
-
-
 async def _roles(context: Context, tools: Tools) -> frozenset[str]:
     key = context.observed.namespace, context.observed.name
     if known := tools.known_roles.get(key):
         with suppress(MemberError):
-            async with await _accounts(context, tools, logs_in=False) as accounts:
+            async with await cluster_accounts(context, tools, logs_in=False) as accounts:
                 if await accounts.status() == known[0]:
                     return known[1]
-    async with await _accounts(context, tools) as accounts:
+    async with await cluster_accounts(context, tools) as accounts:
         known = tools.known_roles[key] = await accounts.status(), await accounts.roles()
     return known[1]
 
@@ -85,7 +76,7 @@ async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[
         return await _remove(action, kvusers, context, tools)
     if not kvusers.issuperset(action.accounts):
         raise KubeConflictError("a KVUser has just been deleted", code=409)
-    async with await _accounts(context, tools) as accounts:
+    async with await cluster_accounts(context, tools) as accounts:
         for change in action.changes:
             await accounts.change(change)
     return ()
@@ -96,7 +87,7 @@ async def _remove(
 ) -> Sequence[Event]:
     if kvusers.intersection(action.accounts):
         raise KubeConflictError("a KVUser has just been created", code=409)
-    async with await _accounts(context, tools) as accounts:
+    async with await cluster_accounts(context, tools) as accounts:
         for one in action.accounts:
             users = {name: await accounts.roles_of(name) for name in (one.user, one.stand_in)}
             for change in plan.plan_removal(one.role, users):

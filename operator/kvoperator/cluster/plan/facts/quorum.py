@@ -23,8 +23,6 @@ def can_remove(target: MemberId, voters: Collection[MemberId], healthy: Set[Memb
     """Whether the voters can agree on removing ``target``, and still have a quorum without it."""
     if not has_quorum(voters, healthy):
         return False
-    if target not in voters:
-        return True
     return has_quorum([voter for voter in voters if voter != target], healthy)
 
 
