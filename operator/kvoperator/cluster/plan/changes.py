@@ -112,9 +112,9 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
         return change
     change = replace(change, is_brief=True, is_optional=_works_without(action, observed))
     if isinstance(action, PatchPod | PatchClaim):
-        # Several rules mark one object. With one subject, the lane would remember only the last of them.
-        subject = " ".join([action.name, *sorted(action.annotations)])
-        return replace(change, subject=subject, repeat_after_s=PATCH_AGAIN_S)
+        # Several rules mark one claim. With one subject, the lane would remember only the last of them.
+        marks = sorted(action.annotations) if isinstance(action, PatchClaim) else []
+        return replace(change, subject=" ".join([action.name, *marks]), repeat_after_s=PATCH_AGAIN_S)
     # An update names the object's version, so the same update can never have another effect.
     repeat_after_s = 0.0 if action.resource_version is None else inf
     return replace(change, subject=action.kind, repeat_after_s=repeat_after_s, rest_s=_CORRECT_AGAIN_S)
