@@ -80,9 +80,8 @@ async def observe_objects(
     expected_claims = (names.claim_name(name, n) for n in range(max(replicas, names.MAX_MEMBERS)))
     claims += await _others(kube, CLAIMS, namespace, claims, expected_claims)
     found_claims = [claim_from(name, claim) for claim in claims]
-    # Pods of members, and pods that keep a deleted volume claim from disappearing.
-    expected = set(range(replicas))
-    expected.update(claim.ordinal for claim in found_claims if claim is not None and claim.is_terminating)
+    # Any volume may still be in use: a StatefulSet that is scaled down stops only pods that have its labels.
+    expected = {*range(replicas), *(claim.ordinal for claim in found_claims if claim is not None)}
     expected_pods = (names.pod_name(name, n) for n in sorted(expected))
     # Member pods that lost their labels block the names of the pods that should replace them.
     for pod in await _others(kube, PODS, namespace, pods, expected_pods):

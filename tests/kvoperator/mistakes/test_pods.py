@@ -129,6 +129,15 @@ async def test_a_pod_that_lost_its_labels_gets_them_back() -> None:
     assert (identities(world), pod_uids(world)) == (before, pods)
 
 
+async def test_hibernation_also_stops_a_pod_that_lost_its_labels() -> None:
+    world = await settled()
+    pod = world.kube.find(PODS, NAMESPACE, "demo-1")
+    world.kube.update(PODS, pod, lambda one: one["metadata"].update(labels={}))
+    world.change_spec({"hibernated": True})
+    await turns(world, 20, seconds=3)
+    assert (world.condition("Hibernated")["status"], world.running_ids()) == ("True", set())
+
+
 async def test_a_cluster_that_was_scaled_before_it_was_founded_survives_the_loss_of_its_first_pod() -> None:
     world = World(21)
     while world.kube.find(STATEFUL_SETS, NAMESPACE, NAME) is None:
