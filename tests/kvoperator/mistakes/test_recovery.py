@@ -153,6 +153,21 @@ async def half_recovered() -> World:
     return world
 
 
+async def test_no_member_is_given_up_until_its_volume_can_be_marked() -> None:
+    """Without the mark, a new KVCluster would start it again."""
+    administrator = Administrator(world := await settled())
+    administrator.act("replace a member in the wrong order")
+    await turns(world, 10, seconds=10)
+    world.forbidden["patch", CLAIMS.plural] = 403
+    assert administrator.follow_advice()
+    await turns(world, 60, seconds=3)
+    assert not world.cluster.given_up
+    assert "a policy refuses to patch" in world.condition("Ready")["message"]
+    world.forbidden.clear()
+    await world.settle()
+    assert world.cluster.given_up
+
+
 @pytest.mark.parametrize("passes", sampled(range(6), every=3))
 async def test_members_that_were_given_up_stay_away_if_the_status_is_lost_midway(passes: int) -> None:
     world = await half_recovered()

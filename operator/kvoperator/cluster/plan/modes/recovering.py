@@ -198,9 +198,9 @@ def _mark_former(context: Context, chosen: str) -> Decision | None:
         if claim.forced_member != mark:
             annotations = {ANNOTATION_FORCED_MEMBER: mark}
             action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
-            # A recovery can do without marks. But a mark that stays would start the recovery again.
-            if chosen and context.is_futile(action):
-                continue
+            if context.is_futile(action):
+                problem = f"something refuses or undoes the annotation {ANNOTATION_FORCED_MEMBER}"
+                return wait(f"waiting for volume claim {claim.name}: {problem}", reason=_REASON)
             return act(action, f"marking volume claim {claim.name}", reason=_REASON)
     return None
 
