@@ -71,6 +71,21 @@ async def test_an_idle_cluster_costs_the_api_server_three_requests_in_five_minut
     assert sorted(requests) == ["get secrets", "get secrets", "patchstatus kvclusters"]
 
 
+async def test_the_operator_does_not_keep_asking_for_the_pods_of_a_hibernated_cluster() -> None:
+    world = World(1, replicas=3)
+    await world.settle()
+    world.change_spec({"hibernated": True})
+    while world.condition("Hibernated").get("status") != "True":
+        world.run_controllers()
+        await world.operator_pass()
+    requests = []
+    world.kube.before = lambda verb, plural, obj: requests.append(plural)
+    for _ in range(20):
+        world.now_s += 15
+        await world.operator_pass()
+    assert "pods" not in requests
+
+
 async def test_a_new_cluster_costs_the_api_server_few_reads() -> None:
     world = World(1, replicas=3)
     world.random.random = lambda: 0.5  # no new member fails by chance, which would cost more reads

@@ -33,6 +33,7 @@ from kvoperator.errors import KubeRefusedError, OperatorError, SecretMissingErro
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.age import has_new_defaults
+from kvoperator.model.conditions import ConditionType
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed, SnapshotSource
 from kvoperator.model.readers import reader_labels
@@ -79,9 +80,14 @@ async def observe_objects(
     # A pod uses the claim with the right name, even if the claim lacks the operator's labels.
     expected_claims = (names.claim_name(name, n) for n in range(max(replicas, names.MAX_MEMBERS)))
     claims += await _others(kube, CLAIMS, namespace, claims, expected_claims)
-    found_claims = [claim_from(name, claim) for claim in claims]
-    # Any volume may still be in use: a StatefulSet that is scaled down stops only pods that have its labels.
-    expected = {*range(replicas), *(claim.ordinal for claim in found_claims if claim is not None)}
+    found_claims = [found for claim in claims if (found := claim_from(name, claim))]
+    status = parse_previous_status(name, cluster.get("status") or {})
+    # Pods of members, and pods that keep a deleted volume claim from disappearing.
+    expected = {*range(replicas), *(one.ordinal for one in found_claims if one.is_terminating)}
+    goal = ConditionType.HIBERNATED if (cluster.get("spec") or {}).get("hibernated") else ConditionType.READY
+    if not status.holds(goal):
+        # A StatefulSet that is scaled down stops only the pods that have its labels.
+        expected.update(one.ordinal for one in found_claims if one.ordinal < names.MAX_MEMBERS)
     expected_pods = (names.pod_name(name, n) for n in sorted(expected))
     # Member pods that lost their labels block the names of the pods that should replace them.
     for pod in await _others(kube, PODS, namespace, pods, expected_pods):
@@ -99,14 +105,14 @@ async def observe_objects(
         resource_version=metadata["resourceVersion"],
         annotations=annotations,
         has_new_defaults=has_new_defaults(cluster, stateful_set, [*pods, *claims]),
-        status=parse_previous_status(name, cluster.get("status") or {}),
+        status=status,
         default_images=replace(default_images, node=node_image),
         children=live,
         account_name=account_name,
         workload=workload,
         pod_labels=tuple(pod["metadata"].get("labels") or {} for pod in pods),
         pods=tuple(sorted((pod for pod in found_pods if pod), key=lambda pod: pod.ordinal)),
-        claims=tuple(sorted((claim for claim in found_claims if claim), key=lambda claim: claim.ordinal)),
+        claims=tuple(sorted(found_claims, key=lambda claim: claim.ordinal)),
     )
 
 
