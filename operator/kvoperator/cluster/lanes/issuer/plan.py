@@ -46,7 +46,8 @@ class Found:
 
 
 def plan_issuer(context: Context, found: Found, *, has_consent: bool) -> Proposal[Apply | Delete]:
-    wanted, cluster = certificates(context.spec, context.observed), context.observed.name
+    wanted = certificates(context.spec, context.observed)
+    labels = names.common_labels(context.observed.name, "certificate")
     if has_consent:
         for manifest in wanted:
             manifest["metadata"]["annotations"] = {HAD_CONSENT: "true"}
@@ -70,7 +71,7 @@ def plan_issuer(context: Context, found: Found, *, has_consent: bool) -> Proposa
         return report(Reason.CERT_MANAGER_MISSING, f"{message}. Install it, or use tls.managed alone")
     for kind, objects in (("Certificate", found.certificates), ("Secret", found.secrets)):
         for name, one in objects.items():
-            if not _is_of(cluster, one):
+            if not labels.items() <= (one["metadata"].get("labels") or {}).items():
                 message = f"the operator needs the name of {kind} {name}, which it did not make"
                 return report(Reason.NAME_TAKEN, f"{message}. Delete that {kind}")
     if changes := list(_corrections(wanted, found)):
@@ -102,12 +103,6 @@ def with_warning(
 def is_ready(certificate: Manifest) -> bool:
     ready, generation = _condition(certificate, "Ready"), certificate["metadata"].get("generation")
     return ready.get("status") == "True" and ready.get("observedGeneration", generation) == generation
-
-
-def _is_of(cluster: str, obj: Manifest) -> bool:
-    return (
-        names.common_labels(cluster, "certificate").items() <= (obj["metadata"].get("labels") or {}).items()
-    )
 
 
 def _change(action: Apply | Delete, name: str, verb: str) -> Change[Apply | Delete]:
