@@ -71,6 +71,10 @@ async def lose_operator(world: Site) -> None:
 
 async def lose_quorum(world: Site, survivor: str = "") -> None:
     """Only one volume is left, on the node that the scheduler likes best."""
+    # The operator keeps a removed member's volume if it lacks its label, and asks before it grows again.
+    for claim in list(world.kube.all(CLAIMS, NAMESPACE)):
+        if names.LABEL_CLUSTER_UID not in claim["metadata"]["labels"]:
+            world.kube.mark_deleted(CLAIMS, claim)
     world.set_replicas(3)
     await world.settle()
     survivor = survivor or names.pod_name(NAME, world.random.randrange(3))
