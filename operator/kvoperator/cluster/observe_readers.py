@@ -39,7 +39,8 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
                 unlabelled.add(pod_name)
         elif pod is not None:
             foreign_pod = pod_name
-    pods = filter(None, (pod_from(stem, one, now_s) for one in by_name.values()))
+    # The cache and the API server list in different orders, but both must lead to the same plan.
+    pods = filter(None, (pod_from(stem, by_name[one], now_s) for one in sorted(by_name)))
     notes = {pod_name: one["metadata"].get("annotations") or {} for pod_name, one in by_name.items()}
     return ObservedReaders(
         workload=workload,
