@@ -15,11 +15,14 @@ from kvoperator.clients.kube import (
     SERVICES,
     STATEFUL_SETS,
 )
+from kvoperator.cluster.observe import observe_objects
+from kvoperator.cluster.observe_readers import observe_readers
 from kvoperator.errors import MemberRefusedError, MemberTooOldError
 from kvoperator.model import names
 from kvoperator.model.spec import SpecError, parse_cluster_spec
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import set_secret
+from kvtest.operator.mistakes import the_cluster
 from kvtest.operator.readers import READERS
 from kvtest.operator.tls import TlsWorld, own_secrets
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, Member, World, on_lost_node
@@ -52,6 +55,25 @@ def reason(world: World) -> str:
 
 def voter_uids(world: World) -> set[str]:
     return {pod["metadata"]["uid"] for pod in world.kube.all(PODS, NAMESPACE)}
+
+
+async def test_the_order_of_a_list_does_not_change_what_is_observed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the second look, which asks the API server, may never confirm a plan from the cache."""
+    world = await started()
+    listed, images = world.kube.list, world.reconciler.tools.default_images
+
+    async def backwards(*args: Any, **options: Any) -> list:
+        return (await listed(*args, **options))[::-1]
+
+    async def order() -> list[str]:
+        observed = await observe_objects(world.kube, the_cluster(world), images, world.now_s)
+        readers = await observe_readers(world.kube, observed, 2, world.now_s)
+        return [one.name for one in (*observed.pods, *observed.claims, *readers.running)]
+
+    before = await order()
+    assert before[-2:] == ["demo-reader-0", "demo-reader-1"]
+    monkeypatch.setattr(world.kube, "list", backwards)
+    assert await order() == before
 
 
 @pytest.mark.parametrize("count", [-1, 17])
