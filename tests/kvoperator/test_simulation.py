@@ -75,9 +75,13 @@ async def test_the_operator_does_not_keep_asking_for_the_pods_of_a_hibernated_cl
     world = World(1, replicas=3)
     await world.settle()
     world.change_spec({"hibernated": True})
-    while world.condition("Hibernated").get("status") != "True":
+    for _ in range(200):
         world.run_controllers()
         await world.operator_pass()
+        if world.condition("Hibernated").get("status") == "True":
+            break
+    else:
+        pytest.fail("the cluster doesn't hibernate")
     requests = []
     world.kube.before = lambda verb, plural, obj: requests.append(plural)
     for _ in range(20):

@@ -398,7 +398,7 @@ async def test_a_frame_of_many_messages_is_not_larger_than_the_client_allows(cli
 
 
 async def test_messages_of_several_frames_do_not_wait_for_each_other(client: WireClient) -> None:
-    """If a watch sends only a few events per turn, it falls behind on large objects."""
+    """A watch that sends only a few events at a time falls behind when objects are large."""
     stream_id = client.open(grpc_head(STREAM), message(b"head"), is_last=False)
     client.grant(0, 2**20)
     client.grant(stream_id, 2**20)

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeReader
+from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeReader, has_labels
 from kvoperator.clients.objects import pod_from
 from kvoperator.model import names
 from kvoperator.model.names import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL
@@ -35,7 +35,7 @@ async def observe_readers(kube: KubeReader, observed: Observed, wanted: int, now
         # A voter of the cluster `NAME-reader` has a reader's name, but another headless Service.
         if pod is not None and pod["spec"].get("subdomain") == names.headless_name(name):
             by_name[pod_name] = pod
-            if not selector.items() <= (pod["metadata"].get("labels") or {}).items():
+            if not has_labels(pod, selector):
                 unlabelled.add(pod_name)
         elif pod is not None:
             foreign_pod = pod_name

@@ -5,7 +5,7 @@ from functools import lru_cache
 
 from kvnode.pem import plain_certificates
 
-from kvoperator.clients.kube import SECRETS, KubeReader
+from kvoperator.clients.kube import SECRETS, KubeReader, has_labels
 from kvoperator.cluster.plan.facts.transport import present_transports
 from kvoperator.errors import KubeRefusedError
 from kvoperator.manifests.tls import wanted_transport
@@ -31,7 +31,7 @@ async def observe_tls(kube: KubeReader, spec: ClusterSpec, observed: Observed) -
             secret = await kube.get(SECRETS, observed.namespace, name)
         except KubeRefusedError:
             continue  # the operator may lack the right to read the members' Secrets
-        if secret is not None and labels.items() <= (secret["metadata"].get("labels") or {}).items():
+        if secret is not None and has_labels(secret, labels):
             managed.add(name)
         data = (secret or {}).get("data") or {}
         if all(data.get(key) for key in ("tls.crt", "tls.key", "ca.crt")):

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from kvoperator.clients.kube import LIMIT_RANGES, KubeReader, Manifest
+from kvoperator.clients.kube import LIMIT_RANGES, KubeReader, Manifest, has_labels
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 
@@ -32,7 +32,7 @@ def own_account_name(cluster: Manifest, account: Manifest | None, stateful_set: 
     is_taken = (
         account is not None
         and not is_owned_by(account, cluster["metadata"]["uid"])
-        and not names.common_labels(name, "member").items() <= _at(account, "metadata", "labels").items()
+        and not has_labels(account, names.common_labels(name, "member"))
     )
     is_given = _at(cluster, "spec", "podTemplate", "spec").get("serviceAccountName") == name
     # The application may be installed again.

@@ -127,7 +127,6 @@ class PromoteMember:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveMember:
     member_id: MemberId
-    peer_url: str
     pod_name: str
     why: str
     is_wanted: bool = False

@@ -163,7 +163,6 @@ class Readers:
             name = reader_name(self.context.observed.name, ordinal)
             action = RemoveMember(
                 member_id=member.id,
-                peer_url=",".join(member.peer_urls),
                 pod_name=name,
                 why=why,
                 is_wanted=fault is None or fault.keeps_volume,  # each new pod has an empty volume

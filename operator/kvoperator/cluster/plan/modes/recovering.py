@@ -254,7 +254,7 @@ def _eviction(context: Context, step: Step, pod: ObservedPod, why: str) -> Actio
 
 def _discard_former(context: Context, operation: Operation) -> Decision | None:
     others = [claim for claim in context.observed.presumed_claims if claim.ordinal != operation.ordinal]
-    others.sort(key=lambda claim: bool(claim.forced_member))  # a mark must outlast the other volumes
+    others.sort(key=lambda claim: bool(claim.forced_member))  # delete the marked volumes last
     if copies := with_data(context, others):
         return _continue_alone(context, operation) or _STEPS.discard(context, operation.ordinal, copies)
     return _STEPS.run_only(context, 0) or _STEPS.discard(context, operation.ordinal, others)

@@ -200,7 +200,6 @@ def _give_up(context: Context, ordinal: int, member: MemberView, operation: Oper
     )
     action = RemoveMember(
         member_id=member.id,
-        peer_url=context.peer_url(ordinal),
         pod_name=name,
         why=f"no node has run this learner for {context.spec.progress_deadline_s:.0f} s",
     )
@@ -296,7 +295,6 @@ def shrink(context: Context) -> Decision | None:
         return draining
     action = RemoveMember(
         member_id=member.id,
-        peer_url=context.peer_url(ordinal),
         pod_name=name,
         why=f"spec.replicas is {context.spec.replicas}",
         is_wanted=True,

@@ -184,7 +184,6 @@ def _remove(context: Context, fault: Fault, member: MemberView) -> Decision:
         return draining
     action = RemoveMember(
         member_id=member.id,
-        peer_url=context.peer_url(fault.ordinal),
         pod_name=name,
         why=fault.why,
         is_wanted=is_requested,
