@@ -290,3 +290,42 @@ async def test_init_containers_of_a_service_mesh_do_not_hold_up_a_copy() -> None
             )
         await run(world, 1)
     assert names.ANNOTATION_DETACH_FROM not in the_cluster(world)["metadata"]["annotations"]
+
+
+@pytest.mark.parametrize("evidence", ["has_pods", "has_workload"])
+@pytest.mark.parametrize("is_identity_rewritten", [False, True])
+async def test_a_copy_stays_known_if_its_volumes_cannot_be_marked(
+    evidence: str, is_identity_rewritten: bool
+) -> None:
+    world = await original(OLD_IMAGES[1])
+    original_id = world.cluster.id
+    become_copy(world, has_homes=False, has_identity=False, **{evidence: True})
+    if is_identity_rewritten:
+        annotate(world, names.ANNOTATION_IDENTITY, f"{NAMESPACE}/{original_id:x}")
+    world.forbidden["patch", CLAIMS.plural] = 403
+    await run(world, 6)
+    assert not list(world.kube.all(PODS, NAMESPACE))
+    await run(world)
+    world.forbidden.clear()
+    message = await run(world)
+    assert world.condition("Ready")["reason"] == "Copy"
+    assert not world.intruders
+    follow(world, message)
+    await check_independent(world, original_id)
+    assert names.ANNOTATION_HOME not in the_cluster(world)["metadata"]["annotations"]
+
+
+@pytest.mark.parametrize("evidence", ["has_pods", "has_workload"])
+async def test_the_last_evidence_of_a_copy_stays_while_nothing_can_be_marked(evidence: str) -> None:
+    world = await original(OLD_IMAGES[1])
+    original_id = world.cluster.id
+    become_copy(world, has_homes=False, **{evidence: True})
+    annotate(world, names.ANNOTATION_IDENTITY, f"{NAMESPACE}/{original_id:x}")
+    world.forbidden |= {("patch", CLAIMS.plural): 403, ("patch", CLUSTERS.plural): 403}
+    for _ in range(25):
+        world.now_s += 3
+        await world.operator_pass()
+    assert list(world.kube.all(PODS if evidence == "has_pods" else STATEFUL_SETS, NAMESPACE))
+    world.forbidden.clear()
+    follow(world, await run(world))
+    await check_independent(world, original_id)

@@ -1,14 +1,13 @@
 """The finalizer and the annotations that the operator puts on a KVCluster."""
 
 import contextlib
-from collections.abc import Mapping
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvoperator.cluster.memory import Memory
 from kvoperator.cluster.plan.changes import PATCH_AGAIN_S
 from kvoperator.cluster.plan.facts.network import network_annotations
-from kvoperator.cluster.plan.facts.origin import is_copy
+from kvoperator.cluster.plan.facts.origin import ELSEWHERE, is_copy, is_known_only_by_pods
 from kvoperator.errors import KubeConflictError, KubeNotFoundError
 from kvoperator.model import names
 from kvoperator.model.age import age_annotations
@@ -49,7 +48,7 @@ async def update_metadata(
 
 
 async def patch_metadata(
-    tools: Tools, cluster: Manifest, *, needs_finalizer: bool, annotations: Mapping[str, str] | None = None
+    tools: Tools, cluster: Manifest, *, needs_finalizer: bool, annotations: Manifest | None = None
 ) -> None:
     """Set annotations and the finalizer. Without an operator, a finalizer blocks the deletion."""
     await tools.guard.confirm(is_harmless=True)
@@ -70,17 +69,20 @@ async def patch_metadata(
 
 def _missing_annotations(
     cluster: Manifest, spec: ClusterSpec, observed: Observed, status: ClusterStatus
-) -> dict[str, str]:
+) -> dict[str, str | None]:
     """The missing annotations. They record what a restored KVCluster needs, because a backup has no status.
 
     Before there is a cluster, there is nothing to restore. A copy keeps the annotations of its original.
     """
-    if observed.status.cluster_id is None or is_copy(observed):
-        return {}
-    wanted = {names.ANNOTATION_IDENTITY: f"{observed.namespace}/{hex_id(observed.status.cluster_id)}"}
-    wanted |= network_annotations(spec, observed)
-    wanted |= age_annotations(observed.has_new_defaults, observed.annotations)
-    if status.images is not None:
-        wanted[names.ANNOTATION_DEFAULT_IMAGE] = status.images.node
+    wanted: dict[str, str | None] = {}
+    if is_known_only_by_pods(observed):
+        wanted[names.ANNOTATION_HOME] = ELSEWHERE  # so that they can stop even if no volume can be marked
+    elif observed.status.cluster_id is not None and not is_copy(observed):
+        wanted[names.ANNOTATION_HOME] = None
+        wanted[names.ANNOTATION_IDENTITY] = f"{observed.namespace}/{hex_id(observed.status.cluster_id)}"
+        wanted |= network_annotations(spec, observed)
+        wanted |= age_annotations(observed.has_new_defaults, observed.annotations)
+        if status.images is not None:
+            wanted[names.ANNOTATION_DEFAULT_IMAGE] = status.images.node
     present = cluster["metadata"].get("annotations") or {}
     return {name: value for name, value in wanted.items() if present.get(name) != value}

@@ -16,10 +16,10 @@ from kvoperator.model.observed import ExitCode, Observed, ObservedPod
 from kvoperator.model.refusals import find_reason
 from kvoperator.model.status import PreviousStatus, parse_id
 
-__all__ = ["DETACHED", "ELSEWHERE", "home_of", "is_copy", "without_original"]
+__all__ = ["DETACHED", "ELSEWHERE", "home_of", "is_copy", "is_known_only_by_pods", "without_original"]
 
 ELSEWHERE: Final = "elsewhere"
-"""The home of a copied volume that had no mark."""
+"""The home of a copied volume that had no mark, and of a copied KVCluster."""
 DETACHED: Final = "detached"
 """The home of a volume with the data of the new cluster, until the KVCluster takes it over."""
 
@@ -43,6 +43,11 @@ def is_copy(observed: Observed) -> bool:
     return bool(homes) or (workload is not None and workload.is_copied) or _is_unmarked_copy(observed)
 
 
+def is_known_only_by_pods(observed: Observed) -> bool:
+    """Whether deleting the pods and the StatefulSet would remove the last evidence of a copy."""
+    return is_copy(observed) and not is_copy(replace(observed, pods=(), workload=None))
+
+
 def _is_unmarked_copy(observed: Observed) -> bool:
     """For example, a KVCluster in `test` has the identity `live/1a2b`, and volumes that it didn't make."""
     if any(pod.is_copied or _refuses_copy(pod) for pod in observed.pods):
@@ -55,7 +60,8 @@ def _is_unmarked_copy(observed: Observed) -> bool:
     if not observed.claims or any(claim.cluster_uid == observed.uid for claim in observed.claims):
         return False
     chosen = observed.annotations.get(names.ANNOTATION_DETACH_FROM)
-    return original_id is not None or any(
+    was_copy = observed.annotations.get(names.ANNOTATION_HOME) == ELSEWHERE
+    return (was_copy or original_id is not None) or any(
         claim.cluster_name not in (None, observed.name)
         or names.pod_name(observed.name, claim.ordinal) == chosen
         for claim in observed.claims

@@ -14,10 +14,10 @@ from dataclasses import replace
 from typing import Final
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
-from kvoperator.cluster.plan.facts.origin import DETACHED, ELSEWHERE, home_of, is_copy
+from kvoperator.cluster.plan.facts.origin import DETACHED, ELSEWHERE, home_of, is_copy, is_known_only_by_pods
 from kvoperator.cluster.plan.modes import ownership
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_request
-from kvoperator.cluster.plan.steps.marks import set_home
+from kvoperator.cluster.plan.steps.marks import home_mark
 from kvoperator.cluster.plan.steps.pods import wait_for_pods
 from kvoperator.cluster.plan.steps.start_again import StartAgain, other_choice, with_data
 from kvoperator.cluster.plan.steps.workload import apply_workload
@@ -29,7 +29,7 @@ from kvoperator.model.observed import Observed, ObservedClaim, ObservedPod, hex_
 from kvoperator.model.refusals import is_format_refused
 from kvoperator.model.restore import Failure
 
-__all__ = ["chosen_claim", "detach", "keep_copies_out", "mark_copied_volumes"]
+__all__ = ["chosen_claim", "detach", "keep_copies_out"]
 
 _REASON: Final = Reason.DETACHING
 _STEPS: Final = StartAgain(_REASON, "detaching a copy", forces_lost_pods=True)
@@ -67,15 +67,6 @@ def keep_copies_out(context: Context) -> Decision | None:
     )
 
 
-def mark_copied_volumes(context: Context) -> Decision | None:
-    observed = context.observed
-    # Mark the volumes first: the pods and the StatefulSet, which are deleted next, may be the only evidence.
-    for claim in observed.claims:
-        if claim.home in (None, home_of(observed)) and (decision := set_home(context, claim, ELSEWHERE)):
-            return decision
-    return None
-
-
 def detach(context: Context) -> Decision:
     observed = context.observed
     marked = (claim for claim in _usable(observed) if claim.home == DETACHED)
@@ -83,7 +74,8 @@ def detach(context: Context) -> Decision:
     detached = next((claim for claim in marked if not with_data(context, _others(context, claim))), None)
     chosen = chosen_claim(observed) if detached is None else None
     name = "" if chosen is None else context.pod_name(chosen.ordinal)
-    if decision := _delete_workload(context, name) or (None if detached else _stop_pods(context, name)):
+    stopping = _delete_workload(context, name) or (None if detached else _stop_pods(context, name))
+    if decision := _mark_volumes(context, stopping) or stopping:
         return decision
     for request in _OTHER_REQUESTS:
         if decision := _refuse(context, request, f"this cluster is a copy; use {_REQUEST}"):
@@ -93,6 +85,17 @@ def detach(context: Context) -> Decision:
     if chosen is not None:
         return _start(context, chosen)
     return _refuse(context, _REQUEST, "no volume belongs to a pod of this name") or _ask_user(context)
+
+
+def _mark_volumes(context: Context, stopping: Decision | None) -> Decision | None:
+    """A policy may refuse the marks, so the pods stop first, unless they are the only evidence."""
+    observed = context.observed
+    if stopping and stopping.action and not is_known_only_by_pods(observed):
+        return None
+    for claim in observed.claims:
+        if claim.home in (None, home_of(observed)):
+            return act(home_mark(claim, ELSEWHERE), f"marking volume claim {claim.name}")
+    return None
 
 
 def _refuse(context: Context, annotation: str, why: str) -> Decision | None:

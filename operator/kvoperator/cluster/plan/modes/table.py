@@ -70,7 +70,7 @@ _KEEP_PODS: Final = (
 )
 
 MODES: Final = {
-    Mode.COPY: Row(gates=(copy.mark_copied_volumes, copy.detach), stops=("readers",)),
+    Mode.COPY: Row(gates=(copy.detach,), stops=("readers",)),
     Mode.RESTORING: Row(
         gates=_OWN_NAMES_AND_VOLUMES, rules=(restoring.restore_in_place,), stops=("readers", "backup")
     ),

@@ -12,7 +12,7 @@ from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED
 from kvoperator.model.observed import ObservedClaim, ObservedPod, Role, hex_id
 from kvoperator.model.readers import everyone_labels
 
-__all__ = ["label_pods", "mark_claims", "mark_homes", "mark_standby", "set_home"]
+__all__ = ["home_mark", "label_pods", "mark_claims", "mark_homes", "mark_standby"]
 
 
 def label_pods(context: Context) -> Decision | None:
@@ -98,10 +98,8 @@ def _existing_annotations(context: Context) -> dict[str, str]:
     return {key: template[key] for key in (names.ANNOTATION_INITIAL_CLUSTER, names.ANNOTATION_INITIAL_STATE)}
 
 
-def set_home(context: Context, claim: ObservedClaim, home: str) -> Decision | None:
-    """Mark the volume, unless that has just proved futile."""
-    action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations={names.ANNOTATION_HOME: home})
-    return None if context.is_futile(action) else act(action, f"marking volume claim {claim.name}")
+def home_mark(claim: ObservedClaim, home: str) -> PatchClaim:
+    return PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations={names.ANNOTATION_HOME: home})
 
 
 def mark_homes(context: Context) -> Decision | None:
@@ -109,6 +107,6 @@ def mark_homes(context: Context) -> Decision | None:
     home = home_of(context.observed)
     for claim in context.own_claims:
         is_unmarked = claim.home != home and claim.member_id in context.view.member_ids
-        if is_unmarked and (decision := set_home(context, claim, home)):
-            return decision
+        if is_unmarked and not context.is_futile(action := home_mark(claim, home)):
+            return act(action, f"marking volume claim {claim.name}")
     return None
