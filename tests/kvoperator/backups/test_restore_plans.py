@@ -197,6 +197,20 @@ async def test_a_standby_that_never_settles_is_known_without_spec_follow() -> No
     assert world.condition("Following")["reason"] == "FollowRemoved"
 
 
+async def test_a_standby_is_known_on_adopted_volumes_without_its_mark() -> None:
+    """The operator of 0.2.0 set none, and later ones set none while the cluster is hibernated or paused."""
+    world = await running(1, backup=BACKUP, follow=FOLLOW)
+    await turns(world, 3)
+    (claim,) = world.kube.all(CLAIMS, NAMESPACE)
+    world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["annotations"].pop(ANNOTATION_HAS_FOLLOWED))
+    world.change_spec({"follow": None, "backup": AUTO})
+    world.kube.remove(CLUSTERS, former := the_cluster(world))
+    kept = {key: former["metadata"][key] for key in ("name", "namespace", "annotations")}
+    world.kube.put(CLUSTERS, {**former, "metadata": kept, "status": {}})
+    await turns(world, 20, seconds=3)
+    assert world.condition("Ready")["reason"] == "FollowRemoved"
+
+
 @pytest.mark.parametrize("has_follow", [True, False])
 async def test_a_standby_without_volumes_is_not_restored_and_says_what_to_do(has_follow: bool) -> None:
     world = await running(1, backup=BACKUP, follow=FOLLOW)

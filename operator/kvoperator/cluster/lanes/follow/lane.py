@@ -1,4 +1,4 @@
-"""The entry of this lane in the table. It makes no request for a cluster that has never followed."""
+"""The entry of this lane in the table. It makes no request for a cluster that can't have followed."""
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
@@ -63,7 +63,10 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
 
 async def _is_forgotten(context: Context, tools: Tools) -> bool:
     """Whether the members follow or were promoted, but the status that said so is lost."""
-    if plan.status_before(context) or not any(claim.has_followed for claim in context.own_claims):
+    # A standby of 0.2.0 has no mark. Adopted volumes are older than their StatefulSet.
+    began_s = context.observed.workload.created_s if context.observed.workload else 0
+    may_follow = any(claim.has_followed or claim.created_s < began_s for claim in context.own_claims)
+    if plan.status_before(context) or not may_follow:
         return False
     report = await _ask_members(context, tools)
     return report is not None and report.stage not in (Stage.NONE, Stage.UNSUPPORTED)
