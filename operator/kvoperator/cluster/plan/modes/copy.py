@@ -75,7 +75,7 @@ def detach(context: Context) -> Decision:
     chosen = chosen_claim(observed) if detached is None else None
     name = "" if chosen is None else context.pod_name(chosen.ordinal)
     stopping = _delete_workload(context, name) or (None if detached else _stop_pods(context, name))
-    if decision := _mark_volumes(context, stopping) or stopping:
+    if decision := _mark_or_stop(context, stopping):
         return decision
     for request in _OTHER_REQUESTS:
         if decision := _refuse(context, request, f"this cluster is a copy; use {_REQUEST}"):
@@ -87,15 +87,15 @@ def detach(context: Context) -> Decision:
     return _refuse(context, _REQUEST, "no volume belongs to a pod of this name") or _ask_user(context)
 
 
-def _mark_volumes(context: Context, stopping: Decision | None) -> Decision | None:
+def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | None:
     """A policy may refuse the marks, so the pods stop first, unless they are the only evidence."""
-    observed = context.observed
-    if stopping and stopping.action and not is_known_only_by_pods(observed):
-        return None
+    observed, is_needed = context.observed, is_known_only_by_pods(context.observed)
     for claim in observed.claims:
-        if claim.home in (None, home_of(observed)):
-            return act(home_mark(claim, ELSEWHERE), f"marking volume claim {claim.name}")
-    return None
+        action = home_mark(claim, ELSEWHERE)
+        is_put_off = (stopping and stopping.action) or context.is_futile(action)
+        if claim.home in (None, home_of(observed)) and (is_needed or not is_put_off):
+            return act(action, f"marking volume claim {claim.name}")
+    return stopping
 
 
 def _refuse(context: Context, annotation: str, why: str) -> Decision | None:
