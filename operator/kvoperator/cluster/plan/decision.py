@@ -5,7 +5,7 @@ from enum import Enum, StrEnum
 from typing import Final
 
 from kvoperator.cluster.plan.changes import Attempts, change_of
-from kvoperator.cluster.plan.facts.claims import Volume, classify, own_claims
+from kvoperator.cluster.plan.facts.claims import Volume, classify, own_claims, used_claims
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.storage import StorageGoal
 from kvoperator.cluster.plan.facts.view import ClusterView
@@ -124,6 +124,10 @@ class Context:
     def own_claims(self) -> tuple[ObservedClaim, ...]:
         """The volume claims that belong to this KVCluster, and not to an earlier one of the same name."""
         return own_claims(self.observed)
+
+    @property
+    def used_claims(self) -> list[ObservedClaim]:
+        return used_claims(self.spec, self.observed)
 
     def volume(self, claim: ObservedClaim) -> Volume:
         return classify(claim, self.observed)

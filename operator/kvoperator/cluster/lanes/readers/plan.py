@@ -292,6 +292,5 @@ def _own_members(context: Context) -> list[tuple[int, MemberView]]:
 
 def _volume_size(context: Context) -> str:
     """What the voters' volumes have. So readers grow after the voters, and not if their growth fails."""
-    used = (claim for claim in context.own_claims if claim.ordinal < context.spec.replicas)
-    sizes = (min(claim.capacity_bytes, claim.requested_bytes) for claim in used)
+    sizes = (min(claim.capacity_bytes, claim.requested_bytes) for claim in context.used_claims)
     return quantity_text(min(filter(None, sizes), default=context.spec.storage_bytes))

@@ -12,6 +12,7 @@ from typing import Final
 
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.observed import Observed, ObservedClaim, hex_id
+from kvoperator.model.spec import ClusterSpec
 
 __all__ = [
     "DETACHED",
@@ -24,6 +25,7 @@ __all__ = [
     "home_of",
     "own_claims",
     "presumed_claims",
+    "used_claims",
     "with_content",
 ]
 
@@ -123,6 +125,11 @@ def _content(claim: ObservedClaim, owner: Owner) -> tuple[Content, str]:
 
 def own_claims(observed: Observed) -> tuple[ObservedClaim, ...]:
     return tuple(claim for claim in observed.claims if classify(claim, observed).is_own)
+
+
+def used_claims(spec: ClusterSpec, observed: Observed) -> list[ObservedClaim]:
+    """The own claims of the members that the spec asks for: not a spare's, or those left by a scale-down."""
+    return [claim for claim in own_claims(observed) if claim.ordinal < spec.replicas]
 
 
 def presumed_claims(observed: Observed) -> list[ObservedClaim]:

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kvoperator.cluster.plan.facts.claims import own_claims
+from kvoperator.cluster.plan.facts.claims import own_claims, used_claims
 from kvoperator.cluster.plan.facts.defaults import VOLUME_PARTS
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.model.causes import is_about_quota
-from kvoperator.model.observed import Observed, ObservedClaim
+from kvoperator.model.observed import Observed, ObservedClaim, ObservedWorkload
 from kvoperator.model.quantity import parse_quantity, quantity_text
 from kvoperator.model.sections import StorageStatus
 from kvoperator.model.spec import ClusterSpec
@@ -40,6 +40,12 @@ class StorageGoal:
     """Why a volume must be replaced, by ordinal."""
     lacks_room: bool = False
     """The data isn't known to fit into the smaller volumes that an edit asks for."""
+
+    def accepts_template(self, spec: ClusterSpec, workload: ObservedWorkload) -> bool:
+        """Whether new volumes of this StatefulSet would have the right class and size."""
+        template_bytes = parse_quantity(workload.claim_size or "0")
+        has_size = spec.storage_bytes <= template_bytes <= parse_quantity(self.size)
+        return has_size and not self.is_class_outdated
 
 
 def storage_goal(spec: ClusterSpec, observed: Observed, view: ClusterView) -> StorageGoal:
@@ -79,7 +85,7 @@ def _after_edit(
         member_count=spec.replicas + _needs_spare(spec, view, outdated),
         lacks_room=is_lowered
         and not may_shrink
-        and any(_is_too_large(spec, claim) for claim in _used(spec, observed)),
+        and any(_is_too_large(spec, claim) for claim in used_claims(spec, observed)),
     )
 
 
@@ -90,19 +96,15 @@ def _needs_spare(spec: ClusterSpec, view: ClusterView, outdated: Mapping[int, st
     return has_turn and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in outdated)
 
 
-def _used(spec: ClusterSpec, observed: Observed) -> list[ObservedClaim]:
-    return [claim for claim in own_claims(observed) if claim.ordinal < spec.replicas]
-
-
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:
     workload = observed.workload
     return (
         workload is not None
-        and spec.storage_bytes <= parse_quantity(workload.claim_size or "0") <= parse_quantity(goal.size)
-        and not (goal.is_class_outdated or goal.lacks_room or observed.status.operation)
+        and goal.accepts_template(spec, workload)
+        and not (goal.lacks_room or observed.status.operation)
         and all(
             claim.ordinal not in goal.outdated and claim.capacity_bytes >= spec.storage_bytes
-            for claim in _used(spec, observed)
+            for claim in used_claims(spec, observed)
         )
     )
 

@@ -188,7 +188,7 @@ def _swap(context: Context, progress: Progress) -> Decision:
         state = observed.obstacle(0) or observed.member_problem or "starting"
         return wait(f"waiting for {name} to serve the restored data: {state}")
     # Volumes beyond spec.replicas may have been kept on purpose. The usual rules decide about them.
-    former = [one for one in others if one in context.own_claims and one.ordinal < context.spec.replicas]
+    former = [one for one in others if one in context.used_claims]
     if decision := _STEPS.discard(context, 0, former):
         return decision
     marks = {names.ANNOTATION_MEMBER_ID: hex_id(member.id), names.ANNOTATION_CLUSTER_ID: progress.new_id}

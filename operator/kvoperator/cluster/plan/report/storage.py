@@ -44,8 +44,7 @@ def _judge(context: Context, decision: Decision) -> Verdict:
 
 
 def _sizes(context: Context) -> Verdict:
-    spec, storage = context.spec, context.storage
-    used = [claim for claim in context.own_claims if claim.ordinal < spec.replicas]
+    spec, storage, used = context.spec, context.storage, context.used_claims
     if left := [claim.name for claim in used if claim.ordinal in storage.outdated]:
         return Verdict(Reason.RESIZING, f"these volume claims will be replaced: {', '.join(left)}")
     for claim in used:

@@ -7,7 +7,6 @@ from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.model.actions import DeleteObject, ResizeClaim
 from kvoperator.model.conditions import Reason
-from kvoperator.model.quantity import parse_quantity
 
 __all__ = ["is_template_outdated", "replace_template", "resize_volumes"]
 
@@ -18,11 +17,9 @@ def is_template_outdated(context: Context) -> bool:
         return False
     if workload.claim_metadata != context.spec.common_metadata:
         return True
-    has_other_class = workload.storage_class != context.spec.storage_class
-    if context.storage.is_class_outdated or (context.mode is Mode.FOUNDING and has_other_class):
+    if context.mode is Mode.FOUNDING and workload.storage_class != context.spec.storage_class:
         return True
-    size, largest = workload.claim_size or "0", context.storage.size
-    return not context.spec.storage_bytes <= parse_quantity(size) <= parse_quantity(largest)
+    return not context.storage.accepts_template(context.spec, workload)
 
 
 def replace_template(context: Context) -> Decision | None:
