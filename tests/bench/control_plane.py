@@ -22,6 +22,8 @@ import subprocess
 import sys
 import tempfile
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -100,6 +102,17 @@ class Run:
         return Usage(*cpu_s, requests / 3, size_bytes / 3)
 
 
+@contextmanager
+def running_clients(program: Path, cluster: Cluster, given: argparse.Namespace) -> Iterator[Run]:
+    sizes = [f"--nodes={given.nodes}", f"--pods={given.pods}", f"--pod-bytes={given.pod_bytes}"]
+    command = [str(program), *cluster.client_flags, *sizes]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as clients:
+        try:
+            yield Run(cluster, clients)
+        finally:
+            clients.kill()
+
+
 def figures_of(cluster: Cluster, run: Run, given: argparse.Namespace) -> dict[str, float]:
     """Go through the phases, and return the rows of the table."""
     used, report = run.measure("rest", given.rest_s), run.report
@@ -129,21 +142,15 @@ def figures_of(cluster: Cluster, run: Run, given: argparse.Namespace) -> dict[st
 
 def run_round(command: str, program: Path, given: argparse.Namespace) -> tuple[dict[str, float], str]:
     """Return the figures of a new cluster, and what went wrong, if anything."""
-    sizes = [f"--nodes={given.nodes}", f"--pods={given.pods}", f"--pod-bytes={given.pod_bytes}"]
-    with (
-        tempfile.TemporaryDirectory(dir=program.parent) as directory,
-        running_cluster(command, 3, Path(directory), FLAGS, is_tls=True) as cluster,
-        subprocess.Popen(
-            [program, *cluster.client_flags, *sizes], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        ) as clients,
-    ):
-        try:
-            run = Run(cluster, clients)
+    try:
+        with (
+            tempfile.TemporaryDirectory(dir=program.parent) as directory,
+            running_cluster(command, 3, Path(directory), FLAGS, is_tls=True) as cluster,
+            running_clients(program, cluster, given) as run,
+        ):
             figures = figures_of(cluster, run, given)
-        except MemberEndedError as error:
-            return {}, str(error)
-        finally:
-            clients.kill()
+    except MemberEndedError as error:
+        return {}, str(error)
     counts = {
         "errors": run.report["failed"],
         "missing events": run.report["missing"],
@@ -179,21 +186,25 @@ def _shown(figure: float) -> str:
     return f"{figure:,.0f}" if figure >= 20 else f"{figure:.1f}"
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--rounds", type=int, default=3)
+def add_load_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--pods", type=int, default=20_000)
     parser.add_argument("--pod-bytes", type=int, default=10_000)
     for phase, seconds in (("rest", 15), ("held", 45), ("highest", 20)):
         parser.add_argument(f"--{phase}-s", type=int, default=seconds, help="length of this phase")
+    parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="on the disk to measure")
+    parser.add_argument("--out", type=Path, default=_HERE.parents[1] / "build" / "bench")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--rounds", type=int, default=3)
+    add_load_options(parser)
     parser.add_argument(
         "--checkout", type=Path, action="append", default=[], help="also measure this checkout's members"
     )
-    parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="on the disk to measure")
-    parser.add_argument("--out", type=Path, default=_HERE.parents[1] / "build" / "bench")
     given = parser.parse_args()
     if min(value for value in vars(given).values() if isinstance(value, int)) < 1 or given.pod_bytes < 16:
         parser.error("all numbers must be positive, and --pod-bytes at least 16")

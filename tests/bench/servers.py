@@ -125,17 +125,20 @@ def running_cluster(
     *,
     is_tls: bool = False,
     network: Network | None = None,
+    last_command: str = "",
 ) -> Iterator[Cluster]:
     """Start ``count`` members with etcd's flags and kill them at the end.
 
     With ``is_tls``, clients and members use TLS with certificates on both sides. With ``network``, each
-    member gets a host there, whose name is that of ``directory`` and the member's index.
+    member gets a host there, whose name is that of ``directory`` and the member's index. With
+    ``last_command``, the last member is another program.
     """
     directory.mkdir(parents=True, exist_ok=True)
     tls = TestAuthority(directory / "tls").issue("bench") if is_tls else None
-    words = shlex.split(f"{command} {flags}")
+    commands = [command] * (count - 1) + [last_command or command]
 
     def make(index: int) -> MemberProcess:
+        words = shlex.split(f"{commands[index]} {flags}")
         if network is None:
             return _member(index, directory, words, tls)
         host = f"{directory.name}{index}"
