@@ -54,7 +54,7 @@ rpc/http2/series rpc/http2/server rpc/http2/settings rpc/http2/stream rpc/stats 
 server/core/consensus server/core/effects server/core/failure server/core/outcomes server/core/proposals
 server/core/reactions server/core/reads server/core/replica server/core/state server/core/storage_thread
 server/core/long_deletions server/core/stamper server/tokens apply/permissions auth/ranges
-auth/store rpc/held server/state_budget server/unapplied
+auth/store rpc/held rpc/sockets server/state_budget server/unapplied
 server/peer_side server/upkeep/log_compaction storage/keyspace storage/leveldb storage/leveldb_errors
 storage/leveldb_views storage/log_store storage/references storage/seal storage/value_reader
 storage/value_space storage/values storage/wal storage/wal_format storage/wal_recovery transport/codec

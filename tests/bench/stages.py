@@ -75,7 +75,7 @@ class Profile:
                 perf.send_signal(signal.SIGINT)
 
     def markdown(self, out: Path) -> str:
-        """Return each stage's percentage in each phase, and write the stacks for flame graphs into ``out``."""
+        """Return each stage's percentage in each phase.  Write the stacks for flame graphs to ``out``."""
         counts: dict[str, Counter[str]] = {}
         for phase, file in self._files.items():
             stacks = _stacks(file)

@@ -18,10 +18,9 @@ from pathlib import Path
 
 import stages
 from control_plane import FLAGS, Run, add_load_options, build, running_clients
-from servers import SERVERS, Cluster, command_of, running_cluster
-
 from kvclient import TlsConfig
 from kvclient.aio import Client
+from servers import SERVERS, Cluster, command_of, running_cluster
 
 LEADER, OURS, OTHER = range(3)
 

@@ -20,6 +20,8 @@ class Alarms:
 
     def __init__(self, raised: set[tuple[int, int]] | None = None) -> None:
         self._raised = raised or set()
+        #: How often this process has raised or cleared one.
+        self.changes = 0
 
     @classmethod
     def open(cls, engine: ReadView) -> "Alarms":
@@ -58,6 +60,7 @@ class Alarms:
 
     def activate(self, member_id: int, alarm: int, batch: WriteBatch) -> None:
         """Raise a checked alarm, in memory and in ``batch``."""
+        self.changes += (member_id, alarm) not in self._raised
         self._raised.add((member_id, alarm))
         batch.put(alarm_key(member_id, alarm), b"")
 
@@ -65,6 +68,7 @@ class Alarms:
         """Clear an alarm, in memory and in ``batch``.  Return whether it was raised."""
         if (member_id, alarm) not in self._raised:
             return False
+        self.changes += 1
         self._raised.discard((member_id, alarm))
         batch.delete(alarm_key(member_id, alarm))
         return True

@@ -363,7 +363,7 @@ class Applier:
         now ``_unfinished``.
         """
         # decode_commands inlined, as this loop runs for every write on every member.
-        handlers, quotas = self._handlers, self.quotas
+        handlers, keys, quotas = self._handlers, self._keys, self.quotas
         is_local = self.is_local
         operations = self.store.operations
         clock = operations.clock
@@ -379,7 +379,7 @@ class Applier:
             if start > end:
                 break  # too short for a command
             kind, request_id, length = _unpack_header(data, position)
-            position = start + length
+            position = keys.command_end = start + length
             wants_answer = is_local(request_id)
             if quotas.has_rates:
                 quotas.is_remote = not wants_answer and self.history.times.time_ms > quotas.recent_ms

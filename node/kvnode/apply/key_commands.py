@@ -58,6 +58,7 @@ from kvnode.pb.rpc_pb2 import (
 from kvnode.read.txn import MAX_RESPONSE_BYTES, check_branch, choose_branch
 from kvnode.status import KvError
 from kvnode.storage.engine import WriteBatch
+from kvnode.storage.values import LARGE_BYTES
 
 __all__ = ["ApplyResult", "KeyCommands"]
 
@@ -88,6 +89,8 @@ class KeyCommands:
         self._limits = Limits(store, quotas)
         self._batch: WriteBatch = store.engine.batch()
         self._response_room_bytes = 0
+        #: Where the current command, and so its payload, ends in its entry.
+        self.command_end = 0
 
     def handlers(self) -> dict[int, Callable[[bytes, bool], ApplyResult | None]]:
         return {
@@ -112,7 +115,7 @@ class KeyCommands:
         response: PutResponse | None = None
         is_plain = len(key) > 0 and (not self._quotas.is_on or self._limits.has_room(key, 1, len(payload)))
         if is_plain:
-            self._writer.set(key, payload[value_at:], 0)
+            self._set(key, payload, value_at, len(payload), 0)
         else:
             request = parse(PutRequest, payload)
             check_put(request)
@@ -174,11 +177,17 @@ class KeyCommands:
         """Run a transaction that ``read_puts`` has recognized, and whose comparison holds."""
         bounds = update.value_bounds
         for number, key in enumerate(update.keys):
-            self._writer.set(key, payload[bounds[2 * number] : bounds[2 * number + 1]], update.lease)
+            self._set(key, payload, bounds[2 * number], bounds[2 * number + 1], update.lease)
         if len(update.keys) > 1:
             self._store.operations.txns += 1
         revision = self._store.commit()
         return Written(revision, len(update.keys)) if wants_answer else None
+
+    def _set(self, key: bytes, payload: bytes, start: int, stop: int, lease: int) -> None:
+        """Put the value that is between two places of the payload."""
+        if stop - start >= LARGE_BYTES:
+            self._batch.expect_value(self.command_end - len(payload) + start)
+        self._writer.set(key, payload[start:stop], lease)
 
     def _txn_steps(self, request: TxnRequest, wants_answer: bool) -> Steps[ApplyResult | None]:
         store = self._store

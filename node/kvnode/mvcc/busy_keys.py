@@ -11,10 +11,11 @@ All of this is a cache: no answer, event, hash or stored byte depends on what it
 """
 
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 from kvnode.base.dictionaries import shrunk
 from kvnode.mvcc.journal import NEW_KEY, Journal, sizes_of
+from kvnode.mvcc.revision import scattered
 from kvnode.storage.references import outline_size
 
 __all__ = ["MOST_BYTES", "BusyKeys"]
@@ -31,6 +32,9 @@ _OTHER_BYTES: Final = 170
 _IDLE_LIMITS: Final = 16
 #: So many are dropped together, because it takes long to find a dictionary's oldest after many deletions.
 _DROPPED_TOGETHER: Final = 256
+
+#: A record's key in the dictionaries.  With ``int``, compiled code would make a new object for each look-up.
+_Name: TypeAlias = object
 
 
 class BusyKey:
@@ -57,11 +61,11 @@ class BusyKeys:
         self.journal = Journal()
         self.limit_bytes = 0
         #: By their latest version, and the other records.  Both are in order of age.
-        self._busy: dict[int, BusyKey] = {}
-        self._others: dict[int, bytes] = {}
+        self._busy: dict[_Name, BusyKey] = {}
+        self._others: dict[_Name, bytes] = {}
         self._busy_bytes = self._other_bytes = 0
         #: What the open batch has replaced or deleted.  Its transactions may still read that.
-        self._replaced: dict[int, bytes] = {}
+        self._replaced: dict[_Name, bytes] = {}
         #: The size of all records that were ever written or read.  It serves as a clock.
         self._passed_bytes = 0
         self.resize(MOST_BYTES)
@@ -77,43 +81,41 @@ class BusyKeys:
 
     def held(self, packed: int) -> bytes:
         """Return a record as it is held, or nothing."""
-        busy = self._busy.get(packed)
+        name = _name_of(packed)
+        busy = self._busy.get(name)
         if busy is not None:
             return busy.held
-        return self._others.get(packed) or self._replaced.get(packed) or b""
+        return self._others.get(name) or self._replaced.get(name) or b""
 
     def all_held(self, versions: list[int]) -> list[bytes]:
-        # Compiled, a loop over ``versions`` would make a new integer for each look-up.
-        found = list(map(self._others.get, versions, map(self._replaced.get, versions)))
-        return [
-            (found[at] or b"") if busy is None else busy.held
-            for at, busy in enumerate(list(map(self._busy.get, versions)))
-        ]
+        return [self.held(packed) for packed in versions]
 
     def keep(self, packed: int, held: bytes) -> None:
         """Hold a record that was read, or that no put has written."""
         self._passed_bytes += len(held)
-        busy = self._busy.get(packed)
+        name = _name_of(packed)
+        busy = self._busy.get(name)
         if busy is not None:
             self._busy_bytes += len(held) - len(busy.held)
             busy.held = held
         else:
-            self._take_other(packed)
-            self._add_other(packed, held)
+            self._take_other(name)
+            self._add_other(name, held)
 
     def create(self, key: bytes, packed: int, record: bytes, stored: bytes, has_history: bool) -> None:
         """Take the record of a put that has replaced nothing, and what the engine stores for it."""
         self._passed_bytes += len(record)
-        self._add_other(packed, record if len(record) < _SMALL_BYTES else stored)
+        self._add_other(_name_of(packed), record if len(record) < _SMALL_BYTES else stored)
         self.journal.add(key, packed, _sizes(record, stored), 0 if has_history else NEW_KEY, False)
 
     def update(self, key: bytes, packed: int, previous: int, record: bytes, stored: bytes) -> bytes:
         """Like ``create``, for a put that has replaced a version.  Return that record if it is held."""
         self._passed_bytes += len(record)
         held, sizes = record if len(record) < _SMALL_BYTES else stored, _sizes(record, stored)
-        busy = self._busy.pop(previous, None)
+        former = _name_of(previous)
+        busy = self._busy.pop(former, None)
         if busy is None:
-            replaced = self._take_other(previous)
+            replaced = self._take_other(former)
             busy = BusyKey(key)
             self._busy_bytes += _BUSY_BYTES + len(key)
             self.journal.add(key, packed, sizes, 0, False)
@@ -124,24 +126,25 @@ class BusyKeys:
             self.journal.add(busy.key, packed, sizes, busy.sizes, True)
         self._busy_bytes += len(held) - len(busy.held)
         busy.held, busy.sizes, busy.written_at = held, sizes, self._passed_bytes
-        self._busy[packed] = busy
+        self._busy[_name_of(packed)] = busy
         if replaced:
-            self._replaced[previous] = replaced
+            self._replaced[former] = replaced
         return replaced
 
     def delete(self, key: bytes, packed: int, previous: int, tombstone: bytes) -> bytes:
         """Take a deletion.  Return the deleted record if it is held."""
         sizes = _sizes(tombstone, tombstone)
-        busy = self._busy.pop(previous, None)
+        former = _name_of(previous)
+        busy = self._busy.pop(former, None)
         if busy is None:
-            deleted = self._take_other(previous)
+            deleted = self._take_other(former)
             self.journal.add(key, packed, sizes, 0, False)
         else:
             deleted = busy.held
             self._busy_bytes -= _BUSY_BYTES + len(key) + len(deleted)
             self.journal.add(busy.key, packed, sizes, busy.sizes, False)
         if deleted:
-            self._replaced[previous] = deleted
+            self._replaced[former] = deleted
         return deleted
 
     def trim(self) -> None:
@@ -153,12 +156,12 @@ class BusyKeys:
             return
         while self.memory_bytes > limit_bytes - limit_bytes // 64:
             if self._busy and (self._other_bytes <= limit_bytes // 8 or self._has_idle_key()):
-                for packed in list(islice(self._busy, min(len(self._busy) // 64 + 1, _DROPPED_TOGETHER))):
-                    busy = self._busy.pop(packed)
+                for name in list(islice(self._busy, min(len(self._busy) // 64 + 1, _DROPPED_TOGETHER))):
+                    busy = self._busy.pop(name)
                     self._busy_bytes -= _BUSY_BYTES + len(busy.key) + len(busy.held)
             else:
-                for packed in list(islice(self._others, min(len(self._others) // 64 + 1, _DROPPED_TOGETHER))):
-                    self._take_other(packed)
+                for name in list(islice(self._others, min(len(self._others) // 64 + 1, _DROPPED_TOGETHER))):
+                    self._take_other(name)
         self._busy, self._others = shrunk(self._busy), shrunk(self._others)
 
     def clear(self) -> None:
@@ -171,15 +174,19 @@ class BusyKeys:
         oldest = next(iter(self._busy.values()))
         return self._passed_bytes - oldest.written_at > _IDLE_LIMITS * self.limit_bytes
 
-    def _add_other(self, packed: int, held: bytes) -> None:
-        self._others[packed] = held
+    def _add_other(self, name: _Name, held: bytes) -> None:
+        self._others[name] = held
         self._other_bytes += _OTHER_BYTES + len(held)
 
-    def _take_other(self, packed: int) -> bytes:
-        held = self._others.pop(packed, b"")
+    def _take_other(self, name: _Name) -> bytes:
+        held = self._others.pop(name, b"")
         if held:
             self._other_bytes -= _OTHER_BYTES + len(held)
         return held
+
+
+def _name_of(packed: int) -> _Name:
+    return scattered(packed)
 
 
 def _sizes(record: bytes, stored: bytes) -> int:

@@ -182,6 +182,8 @@ class KeyIndex:
     def delete_many(self, keys: list[bytes], first: int) -> list[int]:
         """``delete`` sorted keys, in successive changes of which ``first`` is the first."""
         main = first >> MAIN_SHIFT
+        if len(keys) == 1:
+            return [self.delete(keys[0], main, first)]
         versions = self._live.remove_many(keys)
         deleted: list[bytes] = []
         facts: list[Facts] = []

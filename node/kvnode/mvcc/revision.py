@@ -30,6 +30,7 @@ __all__ = [
     "keys_of",
     "pack",
     "parse_key",
+    "scattered",
     "tombstone_keys",
     "version_bytes",
     "versions_bytes",
@@ -74,6 +75,11 @@ def pack(main: int, sub: int, is_deletion: bool = False) -> int:
 def is_tombstone(packed: int) -> bool:
     """Whether the change deleted its key."""
     return bool(packed & 1)
+
+
+def scattered(packed: int) -> int:
+    """Return a change's key for dictionaries.  They begin with the lowest bits, which most changes share."""
+    return packed ^ packed >> MAIN_SHIFT
 
 
 def key_of(packed: int) -> bytes:

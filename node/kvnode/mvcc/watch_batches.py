@@ -10,7 +10,7 @@ from typing import Final
 from kvnode.base.steps import Steps
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.events import EVENT_BYTES, Change, Event, EventBatch, joined, on_disk
-from kvnode.mvcc.revision import MAIN_SHIFT
+from kvnode.mvcc.revision import MAIN_SHIFT, scattered
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.watchers import Group, Watcher
 
@@ -39,9 +39,9 @@ class Events:
         self._made: dict[int, Event] = {}
 
     def of(self, change: Change, with_previous: bool) -> Event:
-        event = self._made.get(change.packed)
+        event = self._made.get(scattered(change.packed))
         if event is None:
-            event = self._made[change.packed] = Event(change, None)
+            event = self._made[scattered(change.packed)] = Event(change, None)
         if with_previous and event.previous is None and change.previous:
             event.previous_at = self.previous_of(change)
             if change.replaced and event.previous_at == change.previous:

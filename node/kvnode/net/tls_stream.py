@@ -81,6 +81,10 @@ class TlsStream:
             server_side=server_name is None,
             server_hostname=None if server_name is None else server_name.removesuffix("."),
         )
+        # The methods of ``SSLObject`` only call these, at the cost of an interpreted call for each record.
+        inner = self._tls._sslobj  # type: ignore[attr-defined]
+        self._read: Callable[[int], bytes] = inner.read
+        self._write: Callable[[bytes | memoryview], int] = inner.write
         self._certificate: Any = None
         self._transport: Any = None
         self._timer: asyncio.TimerHandle | None = None
@@ -257,15 +261,19 @@ class TlsStream:
             self._shake_hands()
         if not self._is_open or self._is_reading_paused or self._is_closing:
             return not self._is_closing
-        tls, incoming = self._tls, self._incoming
         try:
-            while incoming.pending:
-                data = tls.read(READ_BYTES)
+            # A read first allocates what it asks for, so ask for no more than has arrived.
+            size_bytes = min(self._incoming.pending, READ_BYTES)
+            while size_bytes:
+                data = self._read(size_bytes)
                 if not data:
                     # The other side has closed (close_notify).
                     parts.append(b"")
                     return False
                 parts.append(data)
+                # A full read may leave the rest of a record whose beginning arrived earlier.
+                is_full = len(data) == size_bytes
+                size_bytes = READ_BYTES if is_full else min(self._incoming.pending, READ_BYTES)
         except ssl.SSLWantReadError:
             # Part of a record, or a message of TLS itself, which may need an answer.
             pass
@@ -309,16 +317,16 @@ class TlsStream:
         """Send data; does nothing once this side has closed."""
         if self._is_closing or not self._is_open or not data:
             return
-        tls, outgoing = self._tls, self._outgoing
+        outgoing = self._outgoing
         size_bytes = len(data)
         parts: list[bytes] = []
         try:
             # OpenSSL takes one record at a time.
-            sent_bytes = tls.write(data)
+            sent_bytes = self._write(data)
             if sent_bytes < size_bytes:
                 with memoryview(data) as view:
                     while sent_bytes < size_bytes:
-                        sent_bytes += tls.write(view[sent_bytes:])
+                        sent_bytes += self._write(view[sent_bytes:])
                         if outgoing.pending >= PORTION_BYTES:
                             parts.append(outgoing.read())
         except ssl.SSLError as error:

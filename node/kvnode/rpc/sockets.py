@@ -24,12 +24,21 @@ def queued_bytes(transport: Any) -> tuple[int, int]:
     The kernel's part counts against a container's limit too.
     """
     unread_bytes = unsent_bytes = 0
-    # Fails if the socket is closed, or the kernel is older than 4.12.
-    with contextlib.suppress(OSError, ValueError, RuntimeError, struct.error):
+    try:
         if (sock := transport.get_extra_info("socket")) is not None:
-            found = sock.getsockopt(socket.SOL_SOCKET, _MEMINFO, _QUEUES.size)
-            unread_bytes, unsent_bytes = _QUEUES.unpack(found)
+            unread_bytes, unsent_bytes = _QUEUES.unpack(_memory_of(sock.fileno()))
+    except (OSError, ValueError, RuntimeError, struct.error):
+        pass  # the socket is closed, or the kernel is older than 4.12
     return unread_bytes, unsent_bytes + transport.get_write_buffer_size()
+
+
+def _memory_of(descriptor: int) -> bytes:
+    # uvloop's own ``getsockopt`` does the same with a ``socket.socket``, which takes three times as long.
+    borrowed = socket.SocketType(0, 0, 0, descriptor)
+    try:
+        return borrowed.getsockopt(socket.SOL_SOCKET, _MEMINFO, _QUEUES.size)
+    finally:
+        borrowed.detach()
 
 
 def discard_unsent(transport: Any) -> None:

@@ -50,6 +50,9 @@ class WriteBatch(Protocol):
     def begin_entry(self, index: int, data: bytes, /) -> None:
         """Say that the next values may be parts of ``data``, the data of a log entry that is on disk."""
 
+    def expect_value(self, at: int, /) -> None:
+        """Say where the next value probably begins in that data, which saves a search."""
+
     def put_value(self, key: bytes, record: bytes, value: bytes, at: int, /) -> bytes:
         """Like ``put``, for the record of a revision with a large value at ``at``.
 

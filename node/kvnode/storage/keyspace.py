@@ -97,6 +97,7 @@ _SEAL_MARK: Final = 0xFF
 _STAMP_MARK: Final = 0xFE
 _SEAL_KEY_BYTES: Final = _SEAL.size
 
+_BYTES: Final = [bytes((number,)) for number in range(256)]
 _pack_id: Final = _ID.pack
 _pack_revision: Final = _REVISION.pack
 _pack_seal: Final = _SEAL.pack
@@ -109,7 +110,12 @@ def log_entry_key(index: int) -> bytes:
 
 def revision_key(main: int, sub: int, is_tombstone: bool = False) -> bytes:
     """Return the key of one change: 17 bytes, 18 for a deletion."""
-    key = _pack_revision(b"r", main, sub)
+    if 0 <= main < 1 << 32 and 0 <= sub < 256:  # compiled, this is three times as fast as ``struct``
+        high, low = _BYTES[main >> 24], _BYTES[main & 255]
+        middle = _BYTES[main >> 16 & 255], _BYTES[main >> 8 & 255]
+        key = b"r\0\0\0\0%b%b%b%b\0\0\0\0\0\0\0%b" % (high, middle[0], middle[1], low, _BYTES[sub])
+    else:
+        key = _pack_revision(b"r", main, sub)
     return key + _TOMBSTONE if is_tombstone else key
 
 

@@ -143,6 +143,9 @@ class LevelDbBatch:
         self._put(key, value)
         self._count += 1
 
+    def expect_value(self, at: int, /) -> None:
+        self._values.expected_at = at
+
     def put_value(self, key: bytes, record: bytes, value: bytes, at: int, /) -> bytes:
         stored = self._values.refer(key, record, value, at)
         self.put(key, stored)

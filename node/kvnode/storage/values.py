@@ -168,6 +168,8 @@ class ValueFiles:
         self._entry = 0
         self._data = b""
         self._searched = 0
+        #: See ``WriteBatch.expect_value``.
+        self.expected_at = 0
         self._location: Location | None = None
         #: The main revision of the last value that ``load`` has written.
         self._loaded_revision = 0
@@ -339,7 +341,10 @@ class ValueFiles:
 
     def _find(self, value: bytes) -> int:
         """Return the place of a value in the current entry, or -1 if it is not there."""
-        data, probe = self._data, value[:_PROBE_BYTES]
+        data = self._data
+        if self.expected_at >= self._searched and data.startswith(value, self.expected_at):
+            return self.expected_at
+        probe = value[:_PROBE_BYTES]
         at = data.find(probe, self._searched, self._searched + _NEAR_BYTES)
         if at >= 0 and data.startswith(value, at):
             return at

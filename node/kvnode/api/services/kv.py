@@ -36,7 +36,7 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.errors import TooManyOpsError
 from kvnode.apply.intent import Intent, intent_of
 from kvnode.apply.txn import check_comparisons
-from kvnode.apply.updates import read_get, read_put, read_puts
+from kvnode.apply.updates import read_deletion, read_get, read_put, read_puts
 from kvnode.pb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -122,9 +122,10 @@ class KvService:
     def txn(self, payload: bytes, call: UnaryCall) -> None:
         """Compare, then write or read; transactions without writes don't enter the log."""
         self._gate.check_service(call)
-        update = read_puts(payload, self._max_txn_ops)
+        update = read_puts(payload, self._max_txn_ops) or read_deletion(payload)
         if update is not None:
             intent = Intent(CommandKind.TXN, payload, update.keys)
+            intent.keys = update.keys or [update.compared_key]
             intent.is_plain = True
             intent.has_lease = update.lease != 0
             intent.has_reads = intent.has_pairs = len(update.compared_key) > 0

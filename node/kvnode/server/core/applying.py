@@ -120,7 +120,7 @@ class Applying:
             applier.auth.revision,
             applier.auth.is_enabled,
             applier.following.is_on,
-            [*applier.alarms],
+            applier.alarms.changes,
         )
 
     async def idle(self) -> None:

@@ -40,6 +40,9 @@ class MemoryBatch:
         # Copy, because the owner of a bytearray or memoryview may change it later.
         self.operations.append((bytes(key), bytes(value) + more))
 
+    def expect_value(self, at: int, /) -> None:
+        pass
+
     def begin_entry(self, index: int, data: bytes, /) -> None:
         """Do nothing: all values are kept here."""
 
