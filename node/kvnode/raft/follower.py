@@ -29,10 +29,11 @@ def step(state: RaftState, message: Message) -> None:
         handle_append(state, message)
     elif isinstance(message, Heartbeat):
         if message.leader_commit > state.log.last_index:
+            _ask_for_probe(state, message.from_id)
             raise ImpossibleMessageError(
                 f"member {message.from_id:x} says that this one has entry {message.leader_commit}, but its"
-                f" log ends at {state.log.last_index}; if its data directory is an old copy, remove it from"
-                " the cluster and add it again"
+                f" log ends at {state.log.last_index}. The disk has lost writes or is an old copy, so this"
+                " member asks for the entries again"
             )
         _heard_leader(state, message)
         handle_heartbeat(state, message)
@@ -118,8 +119,17 @@ def handle_heartbeat(state: RaftState, message: Heartbeat) -> None:
 
     The response doesn't have to wait for the disk, because the votes for this term are durable already.
     """
-    state.log.commit_to(message.leader_commit)
+    log = state.log
+    if log.last_term == state.term:
+        log.commit_to(message.leader_commit)
+    elif message.leader_commit > log.commit_index:
+        # These may be another leader's entries, if the disk has lost the write that replaced them.
+        _ask_for_probe(state, message.from_id)
     _confirm(state, message.from_id, message.context)
+
+
+def _ask_for_probe(state: RaftState, leader_id: MemberId) -> None:
+    state.messages.append(AppendEntriesResponse(state.member_id, leader_id, state.term, 0, True, 0, 0))
 
 
 def await_commits(state: RaftState, *, on: bool) -> None:

@@ -86,6 +86,10 @@ def _handle_append_response(state: RaftState, message: AppendEntriesResponse) ->
 
 
 def _handle_rejection(state: RaftState, progress: Progress, message: AppendEntriesResponse) -> None:
+    if not message.index:
+        progress.forget_match()
+        state.dirty = True
+        return
     hint = message.reject_hint
     if message.hint_term:
         # Up to the hint the member has no term above hint_term, so skip our entries of higher terms.

@@ -50,6 +50,9 @@ class AppendEntriesResponse(NamedTuple):
     Accepted: up to ``index`` the sender's log is durable and equal to the leader's.  Rejected: ``index`` is
     the ``prev_index`` that did not match.  The logs agree at ``reject_hint`` at the latest, where the
     sender's entry has ``hint_term`` (0 if not known).
+
+    A rejection of index 0 asks the leader to find out again where the logs agree.  Versions up to 0.4.0
+    ignore it.
     """
 
     from_id: MemberId

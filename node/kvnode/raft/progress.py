@@ -5,7 +5,7 @@
     SNAPSHOT   the member needs compacted entries: none are sent until it has the snapshot
 
 PROBE -> REPLICATE: the member has accepted an append.
-REPLICATE -> PROBE: the member has rejected an append, or the connection broke.
+REPLICATE -> PROBE: the member has rejected an append or lost entries, or the connection broke.
 PROBE or REPLICATE -> SNAPSHOT: the entries that the member needs are compacted.
 SNAPSHOT -> REPLICATE: the member reports an index from which the leader's log can continue.
 SNAPSHOT -> PROBE: the shell reports that the transfer has ended or failed.
@@ -115,6 +115,12 @@ class Progress:
         """Send one append at a time, starting after the last entry that the member has, or probably has."""
         self.next_index = max(self.match_index, self.pending_snapshot) + 1
         self._enter(ProgressState.PROBE)
+
+    def forget_match(self) -> None:
+        """Know as little as after an election, because the member may have lost entries."""
+        if self.match_index and self.state is not ProgressState.SNAPSHOT:
+            self.become_probe()
+        self.match_index = 0
 
     def become_replicate(self) -> None:
         self._enter(ProgressState.REPLICATE)
