@@ -17,7 +17,6 @@ Threads: one thread may write while others read, as ``Engine`` says.
 """
 
 import errno
-import logging
 import os
 import struct
 import threading
@@ -56,7 +55,7 @@ from kvnode.storage.wal_format import (
     read_bytes,
 )
 from kvnode.storage.wal_note import NoteWriter, read_note
-from kvnode.storage.wal_recovery import load_segment
+from kvnode.storage.wal_recovery import keep_dropped, load_segment
 from kvnode.system import sync_data
 
 __all__ = ["WalBatch", "WalEngine", "segment_files", "segment_size_bytes"]
@@ -86,8 +85,6 @@ _MAX_TRIES: Final = 20
 
 #: Write and sync in one call, where the system has it.
 _WRITE_SYNCED: Final = int(getattr(os, "RWF_DSYNC", 0))
-
-log = logging.getLogger(__name__)
 
 
 def segment_size_bytes(directory: str | Path) -> int:
@@ -466,7 +463,9 @@ class WalEngine:
     def _write_at(self, segment: Segment, parts: list[bytes], size: int, at: int, flags: int) -> None:
         syncs = flags & SYNCED != 0
         written = 0
-        if syncs and self._writes_synced and not self._has_unsynced:
+        if syncs and self._has_unsynced:
+            self._sync()  # A start takes this record as proof that all before it are on disk.
+        if syncs and self._writes_synced:
             try:
                 written = os.pwritev(segment.descriptor, parts, at, _WRITE_SYNCED)
                 if written == size:
@@ -598,13 +597,8 @@ class WalEngine:
         self._write_note(True)
         sync_directory(path)
         if not is_clean:
-            # Continue in a new segment, so that the broken bytes stay as they are.
-            log.warning(
-                "dropping a write that a crash or a power failure has left incomplete: %s from byte %d on",
-                segments[-1].path,
-                segments[-1].end,
-            )
-            self._next_segment(0)
+            keep_dropped(segments[-1])
+            self._next_segment(0)  # so that no broken bytes follow the next records
 
     def _open_files(self) -> None:
         mode = os.O_RDONLY if self._is_read_only else os.O_RDWR

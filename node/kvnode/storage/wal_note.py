@@ -1,7 +1,8 @@
 """Notes how far the Raft log is synced, so that a start can tell damage from stale bytes in its end.
 
-The note is written after a sync, and is usually not synced itself, which would double the time of a write.
-So it never says too much.  It says too little after a power failure, until the kernel has written it.
+The note is written after a sync, so it never says too much.  Syncing it each time would double the time of a
+write.  So it is synced once the log is idle, and until then a power failure can set it back.  While writes go
+on, each record shows that those before it were synced.
 
 It is overwritten in place, within one sector.  Versions up to 0.4.0 ignore it.  They only append to the log,
 so it stays true.
@@ -12,6 +13,7 @@ import struct
 import threading
 from contextlib import suppress
 from pathlib import Path
+from time import monotonic
 from typing import Final, NamedTuple
 
 import google_crc32c
@@ -24,6 +26,8 @@ NOTE: Final = "synced"
 #: This much of a segment's start distinguishes it from another log's, which may have left its note behind.
 HEAD_BYTES: Final = 512
 _FIELDS: Final = struct.Struct(">QQI")
+#: The note is synced after this time without a write.
+_IDLE_S: Final = 1.0
 
 
 class SyncedEnd(NamedTuple):
@@ -54,21 +58,42 @@ class NoteWriter:
     def __init__(self, directory: str) -> None:
         self._lock = threading.Lock()
         self._descriptor: int | None = None
+        self._is_closed = threading.Event()
+        #: When the log counts as idle, and the thread that waits for that if the note is not synced.
+        self._idle_at_s = 0.0
+        self._syncer: threading.Thread | None = None
         with suppress(OSError):
             self._descriptor = os.open(Path(directory, NOTE), os.O_WRONLY | os.O_CREAT, 0o600)
 
     def write(self, number: int, end: int, head_crc: int, sync: bool) -> None:
-        with self._lock, suppress(OSError):
-            if self._descriptor is not None:
-                os.pwrite(self._descriptor, _with_crc(_FIELDS.pack(number, end, head_crc)), 0)
-                if sync:
-                    sync_data(self._descriptor)
+        with self._lock, suppress(OSError, RuntimeError):  # the latter if no thread can be started
+            if self._descriptor is None:
+                return
+            os.pwrite(self._descriptor, _with_crc(_FIELDS.pack(number, end, head_crc)), 0)
+            if sync:
+                sync_data(self._descriptor)
+                return
+            self._idle_at_s = monotonic() + _IDLE_S
+            if self._syncer is None:
+                syncer = threading.Thread(target=self._sync_when_idle, name="kvnode-note", daemon=True)
+                syncer.start()
+                self._syncer = syncer
 
     def close(self) -> None:
+        self._is_closed.set()
         with self._lock, suppress(OSError):
             descriptor, self._descriptor = self._descriptor, None
             if descriptor is not None:
                 os.close(descriptor)
+
+    def _sync_when_idle(self) -> None:
+        while not self._is_closed.wait(self._idle_at_s - monotonic()):
+            with self._lock, suppress(OSError):
+                if self._descriptor is not None and monotonic() >= self._idle_at_s:
+                    self._syncer = None
+                    sync_data(self._descriptor)
+                if self._syncer is None:
+                    return
 
 
 def _with_crc(fields: bytes) -> bytes:

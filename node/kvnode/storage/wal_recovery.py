@@ -5,17 +5,20 @@ The leftovers of a power failure must be distinguished from damage.  A broken re
 dropped.  A log without a note gives less evidence, so there the record must also have a sector of zeros, as
 reserved space usually does.
 
-One kind of damage can't be told from an interrupted write: that of the very last records, if a power failure
-has also lost their note.  Only a second sync before each acknowledgement would show it.  ``log_owner`` finds
-it if the state has these records.
+One kind of damage can't be told from an interrupted write: it reaches the very last record, and a power
+failure has set the note back.  Only a second sync before each acknowledgement would show it.  ``log_owner``
+finds it if the state has these records, and a leader sends them again if it has them.
 """
 
+import logging
 import os
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final, NoReturn
 
 import google_crc32c
 
+from kvnode.storage.directories import write_file
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.wal_format import (
     CONTINUED,
@@ -34,7 +37,9 @@ from kvnode.storage.wal_format import (
 )
 from kvnode.storage.wal_note import SyncedEnd
 
-__all__ = ["load_segment"]
+__all__ = ["keep_dropped", "load_segment"]
+
+log = logging.getLogger(__name__)
 
 _SECTOR_BYTES: Final = 512
 
@@ -61,9 +66,10 @@ def load_segment(
         if header is None:
             if following is not None or at < noted_end:
                 _damaged(segment, at, "the record can't be read")
-            if not _looks_interrupted(segment, data, at, at + HEADER_BYTES, segment.size, noted_end):
+            if not _looks_interrupted(
+                segment, data, at, at + HEADER_BYTES, segment.size, noted_end, is_read_only
+            ):
                 _damaged(segment, at, "the record's header fails its checksum")
-            # While another process writes to the log, later writes may be visible before this one.
             if not is_read_only and _was_synced(segment, data, at):
                 _damaged(segment, at, "the record is missing, but later ones exist")
             return data.count(0, at) == segment.size - at
@@ -83,7 +89,7 @@ def load_segment(
             if (
                 following is not None
                 or at < noted_end
-                or not _looks_interrupted(segment, data, at, end, end, noted_end)
+                or not _looks_interrupted(segment, data, at, end, end, noted_end, is_read_only)
                 or (not is_read_only and _was_synced(segment, data, at))
             ):
                 _damaged(segment, at, "the record fails its checksum")
@@ -95,6 +101,19 @@ def load_segment(
         show(Record(segment, offset, end - offset, crc), keys, sizes, values_at)
         segment.end = end
     return True
+
+
+def keep_dropped(segment: Segment) -> None:
+    """Report the bytes after a segment's last record, and copy them, because it may soon be deleted."""
+    copy = Path(segment.path).with_name(f"cut-at-{segment.end}-{segment.number}")
+    write_file(copy, read_bytes(segment, segment.end, segment.size - segment.end).rstrip(b"\0"))
+    log.warning(
+        "dropping a write that a crash or a power failure has left incomplete: %s from byte %d on."
+        " Its bytes stay in %s until you delete that file",
+        segment.path,
+        segment.end,
+        copy,
+    )
 
 
 def _was_synced(segment: Segment, data: bytes, at: int) -> bool:
@@ -110,17 +129,24 @@ def _was_synced(segment: Segment, data: bytes, at: int) -> bool:
     return False
 
 
-def _looks_interrupted(segment: Segment, data: bytes, at: int, end: int, limit: int, noted_end: int) -> bool:
-    """Whether a power failure can explain a broken record after the noted end, which is 0 if unknown."""
-    return _has_unwritten_sector(data, at, end, limit) or (noted_end > 0 and _is_last(segment, data, at))
+def _looks_interrupted(
+    segment: Segment, data: bytes, at: int, end: int, limit: int, noted_end: int, is_read_only: bool
+) -> bool:
+    """Whether an unfinished write can explain a broken record after the noted end, which is 0 if unknown."""
+    if noted_end and not _precedes_synced(segment, data, at):
+        return True
+    # Version 0.1.0 had no note, and one sync could cover several records.  And while another process writes
+    # to the log, later writes may be visible before this one.
+    return (not noted_end or is_read_only) and _has_unwritten_sector(data, at, end, limit)
 
 
-def _is_last(segment: Segment, data: bytes, at: int) -> bool:
-    """Return whether no record begins after ``at``."""
+def _precedes_synced(segment: Segment, data: bytes, at: int) -> bool:
+    """Return whether a synced record begins after ``at``.  It was begun when all before it were on disk."""
     while (at := data.find(MARK, at + 1)) >= 0:
-        if header_at(segment, data, at) is not None:
-            return False
-    return True
+        header = header_at(segment, data, at)
+        if header is not None and header[0] & SYNCED:
+            return True
+    return False
 
 
 def _has_unwritten_sector(data: bytes, start: int, stop: int, limit: int) -> bool:

@@ -1,10 +1,12 @@
 """Stale bytes in the unsynced end of the Raft log are dropped. In a synced record, they are damage."""
 
 import random
+import shutil
 from contextlib import closing
 
 import pytest
 from kvclient import Client
+from kvnode.storage import wal_note
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.wal import WalEngine, segment_files
 from kvnode.storage.wal_note import NOTE, read_note
@@ -17,11 +19,11 @@ def opened(path, *, create=False):
     return closing(WalEngine(path, create=create, segment_bytes=32 << 10))
 
 
-def put(engine, key, value):
+def put(engine, key, value, *, sync=True):
     """Return where the record ends."""
     batch = engine.batch()
     batch.put(key, value)
-    engine.write(batch, sync=True)
+    engine.write(batch, sync=sync)
     return engine.locate(key).end + 1
 
 
@@ -53,30 +55,65 @@ def test_only_the_note_tells_an_interrupted_write_from_damage(tmp_path, seed):
         assert dict(engine.iterate()) == expected | {b"after": b"v"}
 
 
-@pytest.mark.parametrize("offset", [3, 100], ids=["header", "value"])
-def test_a_later_record_shows_damage_that_the_note_is_too_old_for(tmp_path, offset):
+@pytest.mark.parametrize(
+    ("offset", "damage"),
+    [(3, b"damage"), (100, b"damage"), (0, bytes(500))],
+    ids=["header", "value", "zeros"],
+)
+def test_a_later_record_shows_damage_that_the_note_is_too_old_for(tmp_path, offset, damage):
     with opened(tmp_path, create=True) as engine:
         note = (tmp_path / NOTE).read_bytes()
         ends = [put(engine, b"key", b"v" * 600) for _ in range(3)]
     (tmp_path / NOTE).write_bytes(note)
-    overwrite(tmp_path, ends[0] + offset, b"damage")
+    overwrite(tmp_path, ends[0] + offset, damage)
     with pytest.raises(StorageCorruptError):
         opened(tmp_path)
 
 
-def test_a_dropped_record_is_reported_once_and_stays_in_its_file(tmp_path, caplog):
+def test_a_later_record_that_was_not_synced_shows_nothing(tmp_path):
+    with opened(tmp_path, create=True) as engine:
+        note = (tmp_path / NOTE).read_bytes()
+        ends = [put(engine, key, b"v" * 600, sync=key == b"a") for key in (b"a", b"b", b"c")]
+    (tmp_path / NOTE).write_bytes(note)
+    overwrite(tmp_path, ends[0], b"stale")
+    with opened(tmp_path) as engine:
+        assert list(dict(engine.iterate())) == [b"a"]
+
+
+def test_the_note_is_synced_once_the_log_is_idle_and_not_before(tmp_path, monkeypatch):
+    synced_ends, now_s = [], 0.0
+    with opened(tmp_path, create=True) as engine:
+        monkeypatch.setattr(wal_note, "_IDLE_S", 0.01)
+        monkeypatch.setattr(wal_note, "monotonic", lambda: now_s)
+        monkeypatch.setattr(wal_note, "sync_data", lambda _: synced_ends.append(read_note(str(tmp_path)).end))
+        last_ends = []
+        for _ in range(2):
+            for _ in range(20):
+                end = put(engine, b"key", b"v")
+                engine.note_synced()
+                now_s += 0.004
+            last_ends.append(end)
+            now_s += 1
+            wait_until(lambda: len(synced_ends) >= len(last_ends))
+        assert synced_ends == last_ends
+
+
+def test_a_dropped_record_is_reported_once_and_outlasts_its_segment(tmp_path, caplog):
     with opened(tmp_path, create=True) as engine:
         start = put(engine, b"first", b"v")
         note = (tmp_path / NOTE).read_bytes()
         put(engine, b"last", b"precious" * 100)
     overwrite(tmp_path, start + 100, b"stale")
     (tmp_path / NOTE).write_bytes(note)
+    [segment] = segment_files(tmp_path)
+    dropped = segment.read_bytes()[start:].rstrip(b"\0")
     for _ in range(2):
         with opened(tmp_path) as engine:
             assert list(engine.iterate()) == [(b"first", b"v")]
-    [message] = caplog.messages
-    assert f"{segment_files(tmp_path)[0]} from byte {start} on" in message
-    assert b"precious" * 50 in segment_files(tmp_path)[0].read_bytes()
+            put(engine, b"first", b"v")
+    [message], [copy] = caplog.messages, tmp_path.glob("cut-*")
+    assert f"{segment} from byte {start} on. Its bytes stay in {copy} " in message
+    assert (segment.exists(), copy.read_bytes()) == (False, dropped)
 
 
 def test_a_note_that_is_spoiled_or_of_another_log_is_replaced(tmp_path):
@@ -102,3 +139,28 @@ def test_a_member_notes_its_writes_and_starts_with_stale_bytes_after_them(tmp_pa
         member.wait_ready()
         with Client(member.client_url) as client:
             assert client.get("key").value == b"v" * 5000
+
+
+def test_the_leader_repairs_a_member_that_has_dropped_an_acknowledged_write(tmp_path):
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        member, earlier = cluster.followers()[0], tmp_path / "earlier"
+        log = member.data_dir / "log"
+        member.kill()
+        shutil.copytree(member.data_dir, earlier)
+        member.start()
+        member.wait_ready()
+        with Client(member.client_url) as client:
+            client.put("key", "precious")
+            assert client.get("key").value == b"precious"
+        member.kill()
+        # A power failure sets the state and the note back, and the disk loses the log's end.
+        for state in earlier.glob("state-*"):
+            shutil.rmtree(member.data_dir / state.name)
+            state.rename(member.data_dir / state.name)
+        shutil.copy(earlier / "log" / NOTE, log)
+        overwrite(log, segment_files(log)[-1].read_bytes().index(b"precious"), bytes(4096))
+        member.start()
+        member.wait_ready()
+        with Client(member.client_url) as client:
+            assert client.get("key").value == b"precious"
+        assert "dropping a write" in member.log_text
