@@ -158,7 +158,7 @@ def restore_snapshot(
     from kvnode.backup.restore import restore
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.member_folder import make_member_folder, make_movable
+    from kvnode.storage.member_folder import database_warnings, make_member_folder, make_movable
 
     members = parse_initial_cluster(initial_cluster)
     if name not in members:
@@ -189,7 +189,7 @@ def restore_snapshot(
     make_member_folder(Path(data_dir), is_new=True)
     if like_etcdutl:
         make_movable(Path(data_dir))
-    for warning in result.warnings:
+    for warning in (*result.warnings, *database_warnings(Path(data_dir))):
         warn(warning)
     return RestoredSnapshot(
         data_dir=data_dir,

@@ -3,14 +3,17 @@
 etcd has all its data there.  So scripts look for it to recognize a restart, and move it to install a restore.
 Our data stay beside it, where earlier versions expect them::
 
-    member/snap/db, wal/*.wal   placeholders: a script that misses one of them may wipe the directory
+    member/wal/*.wal            a placeholder: a script that misses it may wipe the directory
+    member/snap/db              only after a restore by ``etcdutl``, and never made again
     member/identity.json        whose folder this is
     member/restored-<token>/    links to the files that ``etcdutl`` has restored, until the first start
     restored-<token>            says that the files in the data directory are those
     member-expected             the directory has always had the folder, so whoever deletes it means the data
+
+Backup jobs copy ``member/snap/db``, and must fail.  So there is no such file, except where a script may have
+seeded the directory, and would do so again if it missed the file.
 """
 
-import hashlib
 import logging
 import os
 import secrets
@@ -33,7 +36,7 @@ from kvnode.storage.data_dir import (
 from kvnode.storage.directories import sync_directory, write_file
 from kvnode.storage.engines import DiskEngines
 
-__all__ = ["IMPORT_NOTE", "check_member_folder", "make_member_folder", "make_movable"]
+__all__ = ["IMPORT_NOTE", "check_member_folder", "database_warnings", "make_member_folder", "make_movable"]
 
 log = logging.getLogger(__name__)
 
@@ -58,10 +61,6 @@ def make_member_folder(data_dir: Path, *, is_new: bool) -> None:
         write_file(folder / _IDENTITY, (data_dir / _IDENTITY).read_bytes())
     for name in "snap", "wal":
         (folder / name).mkdir(exist_ok=True)
-    if not database.exists():
-        if note.exists():  # Every version refuses a database that the note doesn't describe.
-            write_file(note, f"head: {hashlib.sha256(PLACEHOLDER).hexdigest()}\n".encode())
-        write_file(database, PLACEHOLDER)
     if not note.exists() and not any(folder.glob("wal/*.wal")):
         write_file(folder / _WAL, PLACEHOLDER)
     sync_directory(folder)
@@ -71,13 +70,24 @@ def make_member_folder(data_dir: Path, *, is_new: bool) -> None:
 
 
 def make_movable(data_dir: Path) -> None:
-    """Let the folder of a new restore take the data with it."""
+    """Let the folder of a new restore look like etcd's, and take the data with it."""
+    write_file(data_dir / "member" / _DATABASE, PLACEHOLDER)
     copy = data_dir / "member" / f"restored-{secrets.token_hex(8)}"
     write_file(data_dir / copy.name, b"")
     copy.mkdir()
     for path in _data_in(data_dir):
         _duplicate(path, copy, _link_file)
     sync_directory(copy.parent)
+
+
+def database_warnings(data_dir: Path) -> list[str]:
+    """Return a warning if a backup job could copy etcd's database, which never has the member's writes."""
+    database = data_dir / "member" / _DATABASE
+    warning = (
+        f"a copy of {database} is no backup: the member's data are elsewhere in {data_dir}."
+        " Use `snapshot save`. Unless a start script tests for that file, delete it, so that such copies fail"
+    )
+    return [warning] if os.path.exists(database) else []
 
 
 def check_member_folder(data_dir: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from kvclient.sync import Client
 from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
-from kvnode.storage.data_dir import DataDirectoryForeignError, is_placeholder, read_identity
+from kvnode.storage.data_dir import DataDirectoryForeignError, read_identity
 from kvtest.etcd_versions import Etcd, etcdctl
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S
@@ -128,11 +128,12 @@ def test_the_directory_may_be_copied_and_etcds_files_deleted(restored, tmp_path)
     assert read_identity(copy) == read_identity(restored.data_dir)
 
 
-def test_a_placeholder_replaces_a_deleted_database(restored, start):
-    import_restored(restored.data_dir, None)
+def test_a_member_warns_of_the_outdated_database_until_it_is_deleted(restored, start):
+    start(restored).kill()
     (database := restored.data_dir / "member/snap/db").unlink()
     start(restored).restart()
-    assert (is_placeholder(database), read(restored)) == (True, ("new", 3))
+    assert (database.exists(), read(restored)) == (False, ("new", 3))
+    assert restored.log_text.count("is no backup") == 1
     import_restored(restored.data_dir, None)  # 0.4.0 calls this at every start
 
 

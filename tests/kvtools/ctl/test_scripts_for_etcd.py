@@ -27,7 +27,8 @@ ON_ETCD = pytest.param("etcd", marks=[pytest.mark.outside, pytest.mark.nightly])
 RESTORE = (
     "etcdutl snapshot restore s.db --name m1 --initial-cluster m1=$PEER --initial-advertise-peer-urls $PEER"
 )
-HAS_DATA = "test -f $DATA/member/snap/db -a -s $DATA/member/snap/db -a -s $DATA/member/wal/*.wal"
+HAS_LOG = "test -d $DATA/member/snap -a -s $DATA/member/wal/*.wal"
+HAS_DATA = f"{HAS_LOG} -a -f $DATA/member/snap/db -a -s $DATA/member/snap/db"
 #: Makes a data directory look like one of 0.4.0.
 AS_OF_040 = "rm -r $DATA/member $DATA/member-expected"
 ENTRYPOINT = Path(__file__).parents[3] / "node/image/entrypoint.sh"
@@ -80,7 +81,7 @@ def test_scripts_seed_restart_and_swap_a_member(site):
     cluster, kv, sh = site
     kv.put("k", "saved")
     assert "is healthy" in sh("etcdctl endpoint health 2>&1")
-    sh(f"{HAS_DATA}; etcdctl snapshot save s.db")
+    sh(f"{HAS_LOG}; etcdctl snapshot save s.db")
     seed = f"{HAS_DATA} || {{ rm -rf $DATA; {RESTORE} --data-dir $DATA; }}"
     swap = f"{RESTORE}; mv $DATA/member old; mv m1.etcd/member $DATA; rm -r m1.etcd"
     for script, value in (f"rm -r $DATA; {seed}", "saved"), (seed, "later"), (swap, "saved"), (seed, "later"):
@@ -157,14 +158,14 @@ def test_a_seed_script_does_not_replace_older_data(site):
     sh("etcdctl snapshot save s.db")
     kv.put("k", "later")
     cluster.stop()
-    sh(f"{AS_OF_040}; ETCD_DATA_DIR=$DATA sh {ENTRYPOINT} sh -c '{HAS_DATA}'")
+    sh(f"{AS_OF_040}; ETCD_DATA_DIR=$DATA sh {ENTRYPOINT} sh -c '{HAS_LOG}'")
     sh(f"rm -r $DATA/member; {RESTORE}; mv m1.etcd/member $DATA")
     cluster[0].start()
     assert (cluster[0].wait_exit(), "for an empty volume" in cluster[0].log_text) == (11, True)
     sh("rm -r $DATA/member/*")
     cluster.start()
     assert wait_until(lambda: kv.get("k"), ignoring=Exception).text == "later"
-    sh(f"{HAS_DATA}; echo damage > $DATA/member/snap/db")
+    sh(f"{HAS_LOG}; echo damage > $DATA/member/snap/db")
     cluster[0].restart()
 
 
@@ -173,10 +174,37 @@ def test_the_image_leaves_an_empty_volume_empty(tmp_path):
     assert not os.listdir(tmp_path)
 
 
-def test_a_copy_of_the_placeholder_is_no_snapshot(single, tmp_path):
+@pytest.mark.parametrize("site", ["ours"], indirect=True)
+def test_a_job_that_copies_the_database_fails_or_was_warned_of(site, tmp_path):
+    cluster, _, sh = site
+    member, copy = cluster[0], "cp $DATA/member/snap/db copy.db || echo failed"
+    assert sh(f"etcdctl snapshot save s.db > out; {copy}") == "failed"
+    cluster.stop()
+    assert sh(copy) == "failed"
+    assert (
+        sh(f"rm -r $DATA; {RESTORE.replace('etcdutl', 'kvctl')} --data-dir $DATA > out; {copy}") == "failed"
+    )
+    assert "is no backup" not in member.log_text
+    assert "is no backup" in sh(f"rm -r $DATA; {RESTORE} --data-dir $DATA 2>&1; {copy}")
     for command in ["status"], ["restore", "--skip-hash-check", f"--data-dir={tmp_path}/new"]:
-        done = call_kvctl([], "snapshot", *command, str(single[0].data_dir / "member/snap/db"))
+        done = call_kvctl([], "snapshot", *command, str(tmp_path / "copy.db"))
         assert (done.code, "snapshot" in done.error_text) == (1, True)
+    cluster.start()
+    sh("rm $DATA/member/snap/db")
+    member.restart()
+    assert (sh(copy), member.log_text.count("is no backup")) == ("failed", 1)
+
+
+@pytest.mark.parametrize("site", ["ours"], indirect=True)
+def test_a_seed_script_that_misses_the_database_restores_nothing_over_data(site):
+    cluster, kv, sh = site
+    sh("etcdctl snapshot save s.db")
+    kv.put("k", "later")
+    cluster.stop()
+    assert "is not empty" in sh(f"{HAS_DATA} || {RESTORE} --data-dir $DATA 2>&1 || true")
+    sh(f"touch $DATA/member/snap/db; test -f $DATA/member/snap/db || {RESTORE} --data-dir $DATA")
+    cluster.start()
+    assert wait_until(lambda: kv.get("k"), ignoring=Exception).text == "later"
 
 
 def test_a_snapshot_in_etcds_format_keeps_quotas_and_times(tmp_path):
