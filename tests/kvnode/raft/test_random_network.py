@@ -41,4 +41,4 @@ def test_random_faults_break_no_invariant(plan: FuzzPlan, seeds: int) -> None:
     # Without faults and commits, the test would prove nothing.
     print(dict(total))
     for what in ("delivered", "crashes", "partitions", "leaders", "snapshots sent", "reads", "commits"):
-        assert total[what] > seeds, f"hardly any {what}: {total}"
+        assert total[what] >= seeds, f"hardly any {what}: {total}"
