@@ -4,8 +4,8 @@
 #   docker build --target operator -t kvcluster-operator .
 # BASE_IMAGE can be any Debian image with Python 3.11 or later, venv and pip. BUILD_IMAGE needs
 # the same Python with its headers, and a C compiler. Without a compiler, members are slower.
-ARG BASE_IMAGE=python:3.11-slim-bookworm
-ARG BUILD_IMAGE=python:3.11-bookworm
+ARG BASE_IMAGE=python:3.13-slim-trixie
+ARG BUILD_IMAGE=python:3.13-trixie
 # With 0, the C compiler needs half the time, and members are slower. With CC=none, nothing is compiled.
 ARG MYPYC_OPT_LEVEL=2
 

@@ -12,6 +12,7 @@ import hashlib
 import json
 import os
 import platform
+import re
 import shlex
 import shutil
 import sys
@@ -127,20 +128,26 @@ def inputs() -> dict:
             stamps[name] = [status.st_mtime_ns, status.st_size]
             hashes[name] = hashlib.sha256(source).hexdigest()
             waiting += imports_of(name, source)
+    libc, libc_version = platform.libc_ver()
     settings = {
         "setup.py": hashlib.sha256(Path(__file__).read_bytes()).hexdigest(),
         "mypy": version("mypy"),
         "opt_level": OPT_LEVEL,
-        "system": [sysconfig.get_config_var("EXT_SUFFIX"), *platform.libc_ver()],
+        "system": [sysconfig.get_config_var("EXT_SUFFIX"), libc],
         **{name: os.environ.get(name) for name in ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS")},
     }
-    return {"sources": hashes, "stamps": stamps, "settings": settings}
+    return {"sources": hashes, "stamps": stamps, "settings": settings, "libc": _numbers(libc_version)}
+
+
+def _numbers(text: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", text)]
 
 
 def compiled_from(current: dict) -> dict | None:
-    """The list that ``setup.py compile`` has written, if it compiled these inputs."""
+    """The list that ``setup.py compile`` has written, if it compiled these inputs with no newer C library."""
     known = json.loads(LISTED.read_text()) if LISTED.exists() else {}
-    return known if all(known.get(part) == current[part] for part in ("sources", "settings")) else None
+    is_same = all(known.get(part) == current[part] for part in ("sources", "settings"))
+    return known if is_same and known["libc"] <= current["libc"] else None
 
 
 def wheel_extensions() -> list:
@@ -211,7 +218,7 @@ class Compile(Command):
         compileall.compile_dir(NODE, quiet=1)
         current = inputs()
         if known := compiled_from(current):
-            write_json(LISTED, known | current)
+            write_json(LISTED, known | {"stamps": current["stamps"]})
             return
         print("Compiling the busiest modules of kvnode; this takes two minutes or more", file=sys.stderr)
         shutil.rmtree(COMPILED, ignore_errors=True)

@@ -55,9 +55,7 @@ def build() -> None:
         raise LabError(f"packages are missing; this installs them: apt-get install {' '.join(missing)}")
     with _alone(), ThreadPoolExecutor() as pool:
         jobs = [pool.submit(job) for job in (install_packaged, _build_etcd, _build_provisioner)]
-        jobs += [
-            pool.submit(_make_base_files, each) for each in layout.BASE_IMAGES if not each.files.exists()
-        ]
+        jobs += [pool.submit(make_base_files, each) for each in layout.base_images()]
         for job in jobs:
             job.result()
 
@@ -157,11 +155,13 @@ def _link_flags(version: str) -> str:
     )
 
 
-def _make_base_files(image: layout.BaseImage) -> None:
+def make_base_files(image: layout.BaseImage) -> None:
+    if image.files.exists():
+        return
     say(f"making the file system of {image.tag}")
     unfinished = image.files.with_suffix(".tmp")
     shutil.rmtree(unfinished, ignore_errors=True)
-    run("debootstrap", "--variant=minbase", f"--include={','.join(image.packages)}", "bookworm", unfinished)
+    run("debootstrap", "--variant=minbase", f"--include={','.join(image.packages)}", image.suite, unfinished)
     for waste in ("var/cache/apt/archives", "var/lib/apt/lists", "usr/share/doc", "usr/share/locale"):
         shutil.rmtree(unfinished / waste, ignore_errors=True)
     for needed in ("var/cache/apt/archives/partial", "var/lib/apt/lists/partial"):

@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,7 +21,8 @@ PROJECT = layout.SOURCES.parent.parent
 HOME = layout.ROOT / "docker"
 PROGRAMS = HOME / "programs"
 WHEELS = HOME / "wheels"
-SYSTEM = HOME / "system"
+BASE = layout.base_images()[0]
+SYSTEM = HOME / f"system-{BASE.suite}"
 SYSTEM_IMAGE = "localhost/lab-system:1"
 
 #: From Debian 13, because Debian 12 has neither Compose 2 nor kind. They run on both.
@@ -47,7 +47,7 @@ def extend_base_system(folder: Path, *packages: str) -> None:
     say(f"making {folder}")
     unfinished = folder.with_suffix(".tmp")
     shutil.rmtree(unfinished, ignore_errors=True)
-    run("cp", "-a", layout.BASE_IMAGES[0].files, unfinished)
+    run("cp", "-a", BASE.files, unfinished)
     for file in ("etc/hosts", "etc/resolv.conf"):
         shutil.copy(Path("/", file), unfinished / file)
     install = f"apt-get update && apt-get install -y --no-install-recommends {' '.join(packages)}"
@@ -87,18 +87,30 @@ def _fetch_programs() -> None:
 def _fetch_wheels() -> None:
     locks = [PROJECT / name / "requirements.txt" for name in ("node", "operator")]
     for_build = tomllib.loads((PROJECT / "pyproject.toml").read_text())["build-system"]["requires"]
-    mark = WHEELS / hashlib.sha256(repr([for_build, *map(Path.read_text, locks)]).encode()).hexdigest()
+    mark = (
+        WHEELS
+        / hashlib.sha256(repr([BASE.python, for_build, *map(Path.read_text, locks)]).encode()).hexdigest()
+    )
     if mark.exists():
         return
     say("fetching the images' wheels")
     shutil.rmtree(WHEELS, ignore_errors=True)
-    download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", "--python-version=3.11")
+    download = (_python_of_images(), "-m", "pip", "download", "--only-binary=:all:")
     for wanted in (for_build, *(("--no-deps", "-r", lock) for lock in locks)):
         run(*download, "--dest", WHEELS, *wanted)
     (WHEELS / "Dockerfile").write_text(
         f"FROM {SYSTEM_IMAGE}\nCOPY *.whl /tmp/wheels/\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/tmp/wheels\n"
     )
     mark.touch()
+
+
+def _python_of_images() -> Path:
+    """Whichever version pip is asked for, it chooses dependencies for the one that runs it."""
+    prefix = layout.ROOT / f"python-{BASE.python}"
+    if not prefix.exists():
+        options = ("--yes", "--prefix", prefix, "--channel", "conda-forge")
+        run("micromamba", "create", *options, f"python={BASE.python}", "pip")
+    return prefix / "bin/python3"
 
 
 def execute(command: list[str]) -> int:

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kubelab import layout
+from kubelab.binaries import make_base_files
 from kubelab.shell import run, say, succeeds
 
 BUSYBOX = Path("/bin/busybox")
@@ -35,7 +36,7 @@ def _locked(name: str) -> Iterator[None]:
 # A lock of its own, so that a starting lab doesn't wait for the whole of another build.
 @_locked("own-images")
 def make_own_images() -> None:
-    """Build the images that the lab itself needs: pause, the provisioner's helper, and the base images."""
+    """Build the images that the lab itself needs: pause, and the provisioner's helper."""
     context = layout.ROOT / "ctx"
     context.mkdir(exist_ok=True)
     shutil.copy(BUSYBOX, context / "busybox")
@@ -44,8 +45,13 @@ def make_own_images() -> None:
             (context / "Dockerfile").write_text(f"FROM scratch\nCOPY busybox /bin/busybox\n{last_line}\n")
             _build(context, tag)
             _archive(tag, _own_archive(tag))
-    for image in layout.BASE_IMAGES:
+
+
+@_locked("base-images")
+def _make_base_images(images: list[layout.BaseImage]) -> None:
+    for image in images:
         if not succeeds("buildah", "inspect", "--type", "image", image.tag):
+            make_base_files(image)
             say(f"committing {image.tag}")
             container = run("buildah", "from", "scratch")
             run("buildah", "add", "-q", container, image.files, "/")
@@ -68,14 +74,15 @@ def build_image(
     The build arguments ``BASE_IMAGE`` and ``BUILD_IMAGE`` name the base images. Layers are cached, so the
     dependencies aren't installed again when only the project's sources change.
     """
-    options = ["--layers", "-f", str(file or context / "Dockerfile")]
+    file = file or context / "Dockerfile"
+    options = ["--layers", "-f", str(file)]
     options += [option for argument in arguments for option in ("--build-arg", argument)]
     options += [f"--volume={volume}" for volume in volumes]
     if target is not None:
         options += ["--target", target]
     archive = _archive_of(tag)
     with _locked("images"):
-        _build(context, tag, *options, *_own_base_images())
+        _build(context, tag, *options, *_flags_for(layout.base_images(file)))
         _archive(tag, archive)
     return archive
 
@@ -103,12 +110,12 @@ def load_everywhere(tag: str, archive: Path) -> None:
 
 def build_flags() -> list[str]:
     """The flags with which ``buildah bud`` builds the project's Dockerfile as the lab does."""
-    return [*_WITHOUT_ENGINE, *_own_base_images()]
+    return [*_WITHOUT_ENGINE, *_flags_for(layout.base_images())]
 
 
-def _own_base_images() -> list[str]:
-    make_own_images()
-    arguments = [f"--build-arg={image.argument}={image.tag}" for image in layout.BASE_IMAGES]
+def _flags_for(images: list[layout.BaseImage]) -> list[str]:
+    _make_base_images(images)
+    arguments = [f"--build-arg={image.argument}={image.tag}" for image in images]
     return [*arguments, *_registry_access()]
 
 

@@ -1,10 +1,11 @@
 """The lab's files, addresses and versions.
 
-All files are below one directory, ``KUBE_DIR``. ``bin``, ``base`` and ``images`` take long to build and are
+All files are below one directory, ``KUBE_DIR``. Programs and images take long to build, and are
 kept between runs. ``up`` creates ``state``, and ``down`` removes it.
 """
 
 import os
+import re
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +30,8 @@ CONDA_PACKAGES = (
     "coredns=1.8.4",
 )
 PROVISIONER = "github.com/rancher/local-path-provisioner@v0.0.30"
+_PYTHON = ("python3", "python3-venv", "python3-pip", "ca-certificates")
+_COMPILER = ("gcc", "libc6-dev", "python3-dev")
 
 
 class BaseImage(NamedTuple):
@@ -36,20 +39,28 @@ class BaseImage(NamedTuple):
 
     argument: str
     tag: str
+    python: str
+    suite: str
     files: Path
     packages: tuple[str, ...]
 
 
-_PYTHON = ("python3", "python3-venv", "python3-pip", "ca-certificates")
-BASE_IMAGES = (
-    BaseImage("BASE_IMAGE", "localhost/debian-python:bookworm", ROOT / "base", _PYTHON),
-    BaseImage(
-        "BUILD_IMAGE",
-        "localhost/debian-python-build:bookworm",
-        ROOT / "build-base",
-        (*_PYTHON, "gcc", "libc6-dev", "python3-dev"),
-    ),
-)
+def base_images(dockerfile: Path = SOURCES.parents[1] / "Dockerfile") -> list[BaseImage]:
+    """Return what stands in for a Dockerfile's base images: the same Debian, whose Python they also have."""
+    named = re.findall(r"^ARG (BASE|BUILD)_IMAGE=python:([\d.]+)\S*-(\w+)$", dockerfile.read_text(), re.M)
+    return [
+        BaseImage(
+            f"{kind}_IMAGE",
+            f"localhost/debian-python-{kind.lower()}:{suite}",
+            python,
+            suite,
+            ROOT / f"{kind.lower()}-{suite}",
+            (*_PYTHON, *(_COMPILER if kind == "BUILD" else ())),
+        )
+        for kind, python, suite in named
+    ]
+
+
 PAUSE_IMAGE = "localhost/pause:1"
 BUSYBOX_IMAGE = "localhost/busybox:1"
 

@@ -89,7 +89,9 @@ def test_a_source_with_only_a_new_time_still_matches(checkout: Path) -> None:
     assert "counting.so" in import_in(checkout).stderr
 
 
-@pytest.mark.parametrize("change", ["nothing", "unrelated module", "indirect import", "flags", "mypy"])
+@pytest.mark.parametrize(
+    "change", ["nothing", "unrelated module", "indirect import", "flags", "mypy", "newer libc", "older libc"]
+)
 @pytest.mark.costly
 def test_a_compilation_is_stale_if_any_of_its_inputs_changes(
     checkout: Path, monkeypatch: pytest.MonkeyPatch, change: str
@@ -104,6 +106,8 @@ def test_a_compilation_is_stale_if_any_of_its_inputs_changes(
     listed = json.loads(listing.read_text()) | runpy.run_path(str(ROOT / "setup.py"))["inputs"]()
     if change == "mypy":
         listed["settings"]["mypy"] += ".1"
+    elif change.endswith("libc"):
+        listed["libc"][-1] += 1 if change == "older libc" else -1
     elif change == "flags":
         monkeypatch.setenv("MYPYC_OPT_LEVEL", "1")
     elif change != "nothing":
@@ -112,7 +116,7 @@ def test_a_compilation_is_stale_if_any_of_its_inputs_changes(
 
     assert ("counting.so" in import_in(checkout).stderr) == (change != "indirect import")
     said = subprocess.check_output([sys.executable, ROOT / "setup.py", "compile"], stderr=subprocess.STDOUT)
-    assert (b"Compiling the busiest" in said) == (change not in ("nothing", "unrelated module"))
+    assert (b"Compiling the busiest" in said) == (change not in ("nothing", "unrelated module", "newer libc"))
 
 
 def test_kvnode_pure_disables_compiled_modules(checkout: Path) -> None:
