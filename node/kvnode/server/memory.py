@@ -178,7 +178,7 @@ class MemoryBudget:
 
     def lend(self) -> None:
         """Give clients what the data doesn't need now."""
-        unused_bytes = max(0, self.data_plan.capacity - self.state.needed_bytes)
+        unused_bytes = max(0, self.data_plan.data - self.state.needed_bytes)
         total_bytes = min(self.ceilings.total, self.data_plan.clients + unused_bytes)
         if total_bytes != self.total_bytes:
             self.total_bytes = total_bytes
@@ -194,6 +194,11 @@ class MemoryBudget:
     def passing_bytes(self) -> int:
         """What clients hold that will soon be free again."""
         return sum(account.held_bytes for account in self.accounts if not account.is_lasting)
+
+    @property
+    def cache_bytes(self) -> int:
+        """What the data has left of the spare row."""
+        return max(0, min(self.plan.spare, self.data_plan.capacity - self.state.needed_bytes))
 
     @property
     def writes_bytes(self) -> int:
@@ -215,7 +220,7 @@ class MemoryBudget:
 
     def own_bytes(self) -> int:
         """Return what the process uses, without the peaks that clients cause."""
-        return min(used_bytes(), self.plan.overhead + self.state.needed_bytes)
+        return min(used_bytes(), self.plan.overhead + self.cache_bytes + self.state.needed_bytes)
 
     def batch_bytes(self) -> int:
         """Return what the writes of a batch may read while it is applied.  The rest is read afterwards."""

@@ -28,11 +28,9 @@ class Plan(NamedTuple):
     block_cache: int
     #: The newest entries of the Raft log.
     recent_entries: int
-    #: The most for ``mvcc.busy_keys``.  It gives way in a crowded process.
-    recent_records: int
     #: Clients always have this, and borrow what the data doesn't need.
     clients: int
-    #: For those who add little, once ``data`` is full.
+    #: For those who add little, once ``data`` is full.  Until then, ``mvcc.busy_keys`` has its cache here.
     spare: int
     data: int
 
@@ -62,7 +60,7 @@ class Plan(NamedTuple):
 
     @property
     def overhead(self) -> int:
-        """The most that a process takes without data and clients."""
+        """The most that a process takes without data, clients and the cache in ``spare``."""
         return self.crowded - self.capacity
 
 
@@ -97,7 +95,6 @@ def plan_for(limit_bytes: int) -> Plan:
         write_buffers=min(2 * part, 16 * _MIB),
         block_cache=min(part, 32 * _MIB),
         recent_entries=min(part, 8 * _MIB),
-        recent_records=min(2 * part, 64 * _MIB),
         clients=5 * part,
         spare=2 * part,
         data=8 * part,  # at least, even if the program's row then is too small

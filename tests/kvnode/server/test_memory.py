@@ -48,7 +48,7 @@ def test_the_plan_adds_up_however_much_clients_borrow(monkeypatch, limit_bytes: 
     for data_bytes in (0, plan.warning, plan.data, plan.capacity):
         budget.state.needed_bytes = data_bytes
         budget.lend()
-        free_bytes = limit_bytes - plan.kernel - plan.overhead - data_bytes
+        free_bytes = limit_bytes - plan.kernel - plan.overhead - budget.cache_bytes - data_bytes
         assert plan.clients <= budget.total_bytes == min(free_bytes, budget.ceilings.total)
         advised_bytes = limit_for_data(data_bytes, limit_bytes)
         assert advised_bytes > limit_bytes
@@ -60,9 +60,9 @@ def test_all_data_fits_that_version_0_4_accepted(limit_mib: int, accepted_mib: i
     assert plan_for(limit_mib << 20).capacity > accepted_mib << 20
 
 
-@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 43), (256, 129), (512, 341)])
-def test_nothing_is_refused_with_the_data_that_version_0_3_served(limit_mib: int, held_mib: int) -> None:
-    """Measured with long keys. At 128 MiB, 0.3.0 was then killed. At the others, it refused large answers."""
+@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 44), (256, 151), (512, 358)])
+def test_nothing_is_refused_with_the_data_that_version_0_3_could_keep(limit_mib: int, held_mib: int) -> None:
+    """The most that was measured with 0.3.0: at its death, at 95 % of the limit, and at 90 %."""
     assert plan_for(limit_mib << 20).data >= held_mib << 20
 
 

@@ -262,16 +262,18 @@ async def test_a_swap_that_loses_beside_unread_answers_is_told_so(site):
     assert not site.store.compactor.held
 
 
-async def test_the_cache_gives_way_while_the_process_is_crowded(site, monkeypatch):
-    await site.start()
+async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, monkeypatch):
+    await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
+    await site.fill(small_plan(LIMIT_BYTES).capacity)
     plan, cache = site.member.memory.plan, site.store.cache
-    for number in range(10):
-        await site.ask(pb.PutRequest(key=b"%d" % number, value=bytes(1000)))
-    assert (cache.limit_bytes, cache.memory_bytes > 10_000) == (plan.recent_records, True)
-    for used_bytes, limit_bytes in ((plan.crowded + 1, plan.recent_records // 8), (0, plan.recent_records)):
+    assert (cache.limit_bytes, cache.memory_bytes > 10_000) == (plan.spare, True)
+    for used_bytes, limit_bytes in ((plan.crowded + plan.spare, 0), (0, plan.spare)):
         monkeypatch.setattr(memory_limit, "used_bytes", lambda used_bytes=used_bytes: used_bytes)
         await site.ask(pb.PutRequest(key=b"k"))
         await until(lambda limit_bytes=limit_bytes: cache.limit_bytes == limit_bytes)
+    await site.start()
+    await site.run_kubernetes()
+    await until(lambda: site.store.cache.limit_bytes == site.store.cache.memory_bytes == 0)
 
 
 async def test_a_job_sleeps_until_a_change_gives_it_work(site):

@@ -31,8 +31,6 @@ _METHOD: Final = "memory_limit"
 _WITH_DATA: Final = b"data"
 #: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
 _OLD_BUFFERS_BYTES: Final = 22 * 2**20
-#: In a crowded process, the store's cache keeps only this part of its row.
-_CROWDED_CACHE_PARTS: Final = 8
 
 log = logging.getLogger(__name__)
 
@@ -78,8 +76,7 @@ class StateMemory:
         self._plans: dict[int, Plan | None] = {}
         self._refreshed_s = self._warned_s = -math.inf
         self._warned = (False, False)
-        self._is_crowded = False
-        memory.keep_sized(self._size_cache)
+        state.applier.store.resize_cache(memory.cache_bytes)
         state.wakeups.append(memory.has_changed)
         this_scheduler().on_turn = self._trim
         calls.serve(_METHOD, self._answer, needs_leader=False)
@@ -95,12 +92,6 @@ class StateMemory:
             await asyncio.sleep(on_beat(CHECK_S))
             if not self._budget.is_low:
                 await has_changed.wait()
-
-    def _size_cache(self) -> None:
-        row_bytes = self._memory.plan.recent_records
-        self._state.applier.store.resize_cache(
-            row_bytes // _CROWDED_CACHE_PARTS if self._is_crowded else row_bytes
-        )
 
     def _trim(self) -> None:
         """Long work can free much memory that fits none of its new objects."""
@@ -143,7 +134,8 @@ class StateMemory:
             self._plans[member_id] = None
         else:
             plan = plan_for(int(limit))
-            self._plans[member_id] = _with_data(plan, int(data) if data else plan.data - _OLD_BUFFERS_BYTES)
+            old_bytes = plan.data - plan.spare - _OLD_BUFFERS_BYTES  # its cache doesn't give way either
+            self._plans[member_id] = _with_data(plan, int(data) if data else old_bytes)
         if self._find_smallest():
             self._memory.has_changed.set()
 
@@ -152,11 +144,10 @@ class StateMemory:
         budget.measure()
         # While the data's row is lowered, freed memory that the allocator keeps must not count.
         used_bytes = memory.process.measure(self._own.crowded if self._own == self._real.plan else 0)
-        # With a margin, or the cache would grow again as soon as it has made room.
-        margin_bytes = memory.plan.recent_records if self._is_crowded else 0
-        self._is_crowded = used_bytes > self._real.plan.crowded - margin_bytes
-        self._size_cache()
-        self._own = self._real.corrected(budget.needed_bytes, used_bytes - memory.passing_bytes)
+        store = self._state.applier.store
+        firm_bytes = used_bytes - store.cache.memory_bytes  # the cache gives way to data and clients
+        store.resize_cache(max(0, min(memory.cache_bytes, self._real.plan.crowded - firm_bytes)))
+        self._own = self._real.corrected(budget.needed_bytes, firm_bytes - memory.passing_bytes)
         self._find_smallest()
         memory.lend()
         container = plan_for(memory.container_bytes)
