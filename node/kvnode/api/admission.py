@@ -91,7 +91,7 @@ class Admission:
 
     def _resize(self) -> None:
         size_bytes = self._member.memory.writes_bytes
-        self._memory_us = size_bytes // 4 // WRITTEN_BYTES_PER_US
+        self._memory_us = self._member.memory.window_bytes // WRITTEN_BYTES_PER_US
         self.writes.limit_us = min(self.writes.limit_us, self._memory_us)
         self.writes.limit_waiting(MOST_WAITING, size_bytes)
         self.copies.limit_waiting(MOST_WAITING, size_bytes)

@@ -34,8 +34,9 @@ from kvnode.server.memory_plan import ceilings_for
 
 __all__ = ["AuditLog", "AuditRecord", "describe", "encode_record"]
 
-#: The most records in the queue.  The memory plan limits their size.
+#: The most records in the queue, and their size if the memory plan allows it.
 LIMIT_COUNT: Final = 50_000
+LIMIT_BYTES: Final = 64 * 2**20
 #: The memory of a record besides its request.
 RECORD_BYTES: Final = 400
 #: Maximum number of records in one write.
@@ -86,7 +87,7 @@ class AuditLog:
 
     def __init__(self, path: str, when_full: AuditWhenFull, memory_bytes: int = 0) -> None:
         self._path = path
-        self._limit_bytes = ceilings_for(memory_bytes or memory_limit_bytes()).audit_queue
+        self._limit_bytes = min(LIMIT_BYTES, ceilings_for(memory_bytes or memory_limit_bytes()).writes)
         self._refuses = when_full is AuditWhenFull.REFUSE
         #: By method, the request fields to write.
         self.shown_fields: dict[str, Container[str]] = {}

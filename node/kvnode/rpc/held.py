@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
 from kvnode.rpc.sockets import address_text, discard_unsent, queued_bytes
 from kvnode.server.memory import MemoryBudget
-from kvnode.server.memory_ledger import Ledger
+from kvnode.server.memory_ledger import Ledger, Owner
 
 __all__ = ["ANSWERS", "MEASURE_BYTES", "REQUESTS", "STREAMS", "HeldMemory", "Share"]
 
@@ -273,15 +274,20 @@ class HeldMemory:
     def _in_order_of_blame(self, kind: int, slow_checks: int) -> Iterator[Share]:
         """Yield from the host that holds most: slow connections first, then large ones, then old ones."""
         ledger = Ledger()
-        for share in reversed(self.shares.values()):
-            if share.held[kind] and share.slow_checks >= slow_checks:
-                address = share.transport.get_extra_info("peername")
-                ledger.add((address[0] if isinstance(address, tuple) else None, share), share.held[kind])
-        for owner in ledger.in_order_of_blame(partial(_rank, kind)):
-            share = owner[1]
+        by_host: defaultdict[Owner, deque[tuple[Share, int]]] = defaultdict(deque)
+        shares = [
+            share for share in self.shares.values() if share.held[kind] and share.slow_checks >= slow_checks
+        ]
+        for share in sorted(shares, key=partial(_rank, kind), reverse=True):
+            address = share.transport.get_extra_info("peername")
+            host: Owner = (address[0] if isinstance(address, tuple) else None,)
+            by_host[host].append((share, share.held[kind]))
+            ledger.add(host, share.held[kind])
+        while host := ledger.heaviest():
+            share, before_bytes = by_host[host].popleft()
             if share.transport is not None:
                 yield share
-            ledger.add(owner, share.held[kind] - ledger.of(owner))
+            ledger.add(host, share.held[kind] - before_bytes if by_host[host] else -ledger.of(host))
 
     def _log(self, share: Share, kind: int) -> None:
         now_s = asyncio.get_running_loop().time()

@@ -14,7 +14,7 @@ from kvnode.storage.engine import Engine
 __all__ = ["load_or_explain", "load_within", "too_little_memory"]
 
 
-def load_within(load: Callable[..., Applier], limit_bytes: float) -> Applier | None:
+def load_within(load: Callable[..., Applier], limit_bytes: int) -> Applier | None:
     """Return the state, or None once the process exceeds the limit.  ``load`` takes ``check_memory``."""
 
     def check(more_bytes: int) -> None:

@@ -172,7 +172,7 @@ class Member:
         engines = DiskEngines(
             on_state_write=stats.backend_commit_s.observe,
             cache_bytes=memory.plan.block_cache,
-            write_buffer_bytes=memory.data_plan.write_buffers // 2,
+            write_buffer_bytes=memory.data_plan.buffer,
         )
         with contextlib.ExitStack() as opened_so_far:
             network.bind()
@@ -282,7 +282,7 @@ class Member:
 
     def _resize(self) -> None:
         memory = self.memory
-        self._replica.log.cache_bytes = memory.plan.recent_entries
+        self._replica.log.cache_bytes = memory.plan.buffer
         self.consensus.proposals.limit_bytes = memory.writes_bytes
         self.hub.encoded_limit_bytes = memory.revision_bytes
 

@@ -35,6 +35,8 @@ __all__ = ["Account", "MemoryBudget", "MemoryBudgetError"]
 _MIB: Final = 2**20
 #: The process is measured again after this many bytes were charged.  A measurement takes 30 us.
 _MEASURE_BYTES: Final = 4 * _MIB
+#: More for events would gain nothing, because they are on disk too.
+_EVENTS_BYTES: Final = 128 * _MIB
 #: A write, an answer or an event exists about this many times on its way through a member.
 _COPIES: Final = 4
 #: One connection may use this part of an account.  With the rest, others get in without ending its calls.
@@ -169,9 +171,12 @@ class MemoryBudget:
         self.plan = plan_for(self._given_bytes or self.container_bytes)
         #: For the data.  A lower ``--memory-limit-bytes`` kills nobody, so it must not refuse data.
         self.data_plan = self.state.plan = plan_for(max(self._given_bytes, self.container_bytes))
-        self.ceilings = ceilings_for(self.plan.limit)
+        ceilings = self.ceilings = ceilings_for(self.plan.limit)
+        self.streams.limit_bytes = self.watches.limit_bytes = ceilings.lasting
+        self.requests.limit_bytes = ceilings.waiting
+        self.events.limit_bytes = min(ceilings.waiting, _EVENTS_BYTES)
+        self.answers.limit_bytes = ceilings.total - ceilings.writes  # unread answers leave room for writes
         for account in self.accounts:
-            account.limit_bytes = getattr(self.ceilings, account.name)
             account.reserve_bytes = min(account.limit_bytes, self.plan.clients // len(self.accounts))
         self.total_bytes = 0
         self.lend()
@@ -205,6 +210,11 @@ class MemoryBudget:
         return min(self.ceilings.writes, self.total_bytes // _COPIES)
 
     @property
+    def window_bytes(self) -> int:
+        """How much may be on its way through the log."""
+        return self.writes_bytes // _COPIES
+
+    @property
     def revision_bytes(self) -> int:
         return min(self.ceilings.revision, self.total_bytes // _COPIES)
 
@@ -224,7 +234,7 @@ class MemoryBudget:
 
     def batch_bytes(self) -> int:
         """Return what the writes of a batch may read while it is applied.  The rest is read afterwards."""
-        return max(0, min(self.ceilings.txn, self.answer_bytes - self.answers.held_bytes))
+        return max(0, min(self.ceilings.writes, self.answer_bytes - self.answers.held_bytes))
 
     def check_answer_fits(self, size_bytes: int, advice: str) -> None:
         """Raise ``MemoryBudgetError`` if the process has no room to build an answer as a single message."""

@@ -1,14 +1,11 @@
-"""Counts who holds memory, and has the rules for a shortage.
+"""Counts who holds memory, and has the two rules for a shortage.
 
 An owner is a path from the general to the particular, such as a client and one of its connections.
 
 1. The last of the room goes only to owners that hold little of it: ``is_light``.
-2. Memory is taken back from the heaviest: ``in_order_of_blame``.
-3. One owner gives way to another only if it holds much more: ``heavier``.
+2. If there is none, the heaviest owner gives way: ``heaviest``.
 """
 
-import heapq
-from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeAlias
 
 __all__ = ["LIGHT_PARTS", "Ledger", "Owner"]
@@ -17,8 +14,8 @@ Owner: TypeAlias = tuple[Any, ...]
 
 #: A light owner holds at most one of this many parts of the room that is left.
 LIGHT_PARTS: Final = 8
-#: Without such a margin, two heavy owners would take memory from each other forever.
-_HEAVIER_TIMES: Final = 2
+#: Whoever asks for memory counts this many times, or two heavy owners would take it from each other forever.
+_ASKER_WEIGHT: Final = 2
 
 
 class Ledger:
@@ -52,33 +49,14 @@ class Ledger:
         above = [self.of(owner[:depth]) for depth in range(1, len(owner))]
         return (self.of(owner) + size_bytes) * LIGHT_PARTS + sum(above) // max(len(above), 1) <= room_bytes
 
-    def in_order_of_blame(self, rank: Callable[[Any], Any] | None = None) -> Iterator[Owner]:
-        """Yield owners of two names, each from the client that holds the most at that moment.
-
-        Within a client, the highest ``rank`` of the second name comes first, by default the largest.
-        """
-        heap = [(-size, at, name) for at, (name, size) in enumerate(self._below.get((), {}).items())]
-        heapq.heapify(heap)
-        left: dict[Any, list[Any]] = {}
-        while heap:
-            _, at, client = heapq.heappop(heap)
-            if client not in left:
-                sizes = self._below.get((client,), {})
-                left[client] = sorted(sizes, key=rank or sizes.__getitem__)
-            if left[client]:
-                yield client, left[client].pop()
-                heapq.heappush(heap, (-self.of((client,)), at, client))
-
-    def heavier(self, owner: Owner, size_bytes: int = 0) -> Owner | None:
-        """Return who is to blame before ``owner``: a much heavier client, or else such a part of its own."""
-        for depth in range(len(owner)):
-            other = self._heaviest(owner[:depth])
-            own_bytes = self.of(owner[: depth + 1]) + size_bytes
-            if len(other) > depth and self.of(other[: depth + 1]) > _HEAVIER_TIMES * own_bytes:
-                return other
-        return None
-
-    def _heaviest(self, owner: Owner) -> Owner:
+    def heaviest(self, asker: Owner = (), size_bytes: int = 0) -> Owner:
+        """Return the heaviest part of the heaviest client.  It may be ``asker``, with ``size_bytes`` more."""
+        owner: Owner = ()
         while sizes := self._below.get(owner):
-            owner = (*owner, max(sizes, key=sizes.__getitem__))
-        return owner
+            name = max(sizes, key=sizes.__getitem__)
+            if len(owner) < len(asker) and owner == asker[: len(owner)]:
+                own_name = asker[len(owner)]
+                if _ASKER_WEIGHT * (sizes.get(own_name, 0) + size_bytes) >= sizes[name]:
+                    name = own_name
+            owner = (*owner, name)
+        return asker if owner == asker[: len(owner)] else owner

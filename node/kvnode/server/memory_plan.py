@@ -13,6 +13,8 @@ _MIB: Final = 2**20
 _PARTS: Final = 64
 #: The interpreter with our code takes 34 MiB.  The rest is for the index's flips and the log's positions.
 _PROGRAM_BYTES: Final = 42 * _MIB
+#: LevelDB's two memtables, and the newest entries of the Raft log.
+_BUFFERS: Final = 3
 #: Of the capacity.  The alert ``KVClusterMemoryNearlyFull`` has the same number.
 _WARNING_PART: Final = 0.75
 
@@ -23,11 +25,9 @@ class Plan(NamedTuple):
     program: int
     #: Page tables, and the files that are being written.
     kernel: int
-    #: LevelDB's two memtables, and its cache of blocks.  It reads these sizes only when it opens.
-    write_buffers: int
+    #: ``_BUFFERS`` of equal size.  LevelDB reads its sizes only when it opens.
+    buffers: int
     block_cache: int
-    #: The newest entries of the Raft log.
-    recent_entries: int
     #: Clients always have this, and borrow what the data doesn't need.
     clients: int
     #: For those who add little, once ``data`` is full.  Until then, ``mvcc.busy_keys`` has its cache here.
@@ -37,6 +37,10 @@ class Plan(NamedTuple):
     @property
     def limit(self) -> int:
         return sum(self)
+
+    @property
+    def buffer(self) -> int:
+        return self.buffers // _BUFFERS
 
     @property
     def capacity(self) -> int:
@@ -68,21 +72,16 @@ class Ceilings(NamedTuple):
     """The most bytes that clients may hold: in all, and for one purpose."""
 
     total: int
-    streams: int
-    requests: int
-    answers: int
-    watches: int
-    #: More would gain nothing, because events are on disk too.
-    events: int
-    #: Writes that wait, and again those that are not applied yet.
+    #: For streams, and again for watches.
+    lasting: int
+    #: For requests, and again for events.
+    waiting: int
+    #: Writes that wait, those that are not applied yet, what one returns, and their audit records.
     writes: int
-    #: What the ranges of one transaction that writes may return.
-    txn: int
     #: The events of one revision that are encoded in memory.  The others stay on disk.
     revision: int
     #: All long keys together.  Each takes up to six times its size while it is deleted.
     long_keys: int
-    audit_queue: int
     #: Each table with a row for a client or a prefix, such as that of verified tokens.
     table: int
 
@@ -92,9 +91,8 @@ def plan_for(limit_bytes: int) -> Plan:
     shares = Plan(
         program=0,
         kernel=part + min(2 * part, 32 * _MIB),
-        write_buffers=min(2 * part, 16 * _MIB),
+        buffers=_BUFFERS * min(part, 8 * _MIB),
         block_cache=min(part, 32 * _MIB),
-        recent_entries=min(part, 8 * _MIB),
         clients=5 * part,
         spare=2 * part,
         data=8 * part,  # at least, even if the program's row then is too small
@@ -108,16 +106,11 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
     part = limit_bytes // _PARTS
     return Ceilings(
         total=32 * part,
-        streams=16 * part,
-        requests=8 * part,
-        answers=28 * part,
-        watches=16 * part,
-        events=min(8 * part, 128 * _MIB),
+        lasting=16 * part,
+        waiting=8 * part,
         writes=min(4 * part, 128 * _MIB),
-        txn=min(4 * part, 128 * _MIB),
         revision=min(2 * part, 32 * _MIB),
         long_keys=4 * part,
-        audit_queue=min(4 * part, 64 * _MIB),
         table=part,
     )
 

@@ -24,10 +24,8 @@ __all__ = ["StateBudget"]
 
 #: Near the warning, the state is measured again after requests of this size.
 _MEASURE_BYTES: Final = 32 * 1024
-#: Far below it, less often: no request adds more than this for each of its counted bytes.
+#: Far below it, less often: no request adds more than this for each of its bytes.
 _GROWTH_PER_BYTE: Final = 64
-#: A larger request counts for this and a sixteenth of its size, because it is mostly values.
-_COUNTED_BYTES: Final = 4096
 #: The memory of a receipt besides its key, and of an owner in the ledger.  The owner pays for both.
 _RECEIPT_BYTES: Final = 250
 #: ``heaviest`` remembers this many clients.
@@ -116,7 +114,7 @@ class StateBudget:
 
     def must_check(self, request_bytes: int) -> bool:
         """Note a write.  Return whether it has to ask ``admits``."""
-        self._due_in_bytes -= min(request_bytes, _COUNTED_BYTES + request_bytes // 16)
+        self._due_in_bytes -= request_bytes
         if self._due_in_bytes < 0:
             self.measure()
         return self.is_low

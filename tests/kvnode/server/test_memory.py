@@ -3,6 +3,7 @@
 import pytest
 from kvnode.server import memory, memory_limit
 from kvnode.server.memory import MemoryBudget, MemoryBudgetError
+from kvnode.server.memory_ledger import Ledger
 from kvnode.server.memory_limit import used_bytes
 from kvnode.server.memory_plan import limit_for_data, plan_for
 from kvnode.server.upkeep.state_memory import RealRoom
@@ -75,6 +76,24 @@ def test_light_clients_overdraw_a_full_account_by_less_than_one_reserve() -> Non
         account.take_for((number,), account.reserve_bytes // 32)
     with pytest.raises(MemoryBudgetError):
         account.take_for((b"one more",), account.reserve_bytes // 32)
+
+
+@pytest.mark.parametrize(
+    ("asker", "size_bytes", "expected"),
+    [
+        pytest.param((), 0, ("heavy", 1), id="nobody asks"),
+        pytest.param(("new", 1), 49, ("heavy", 1), id="a light client"),
+        pytest.param(("new", 1), 50, ("new", 1), id="half as heavy"),
+        pytest.param(("other", 2), 10, ("other", 1), id="half as heavy, but a light connection"),
+        pytest.param(("heavy", 2), 0, ("heavy", 1), id="a light connection of the heaviest"),
+        pytest.param(("heavy", 2), 20, ("heavy", 2), id="a heavy one"),
+    ],
+)
+def test_the_heaviest_gives_way_and_whoever_asks_counts_twice(asker, size_bytes: int, expected) -> None:
+    ledger = Ledger()
+    for owner, held_bytes in ((("other", 1), 45), (("heavy", 1), 80), (("heavy", 2), 20)):
+        ledger.add(owner, held_bytes)
+    assert ledger.heaviest(asker, size_bytes) == expected
 
 
 def test_a_process_that_keeps_its_size_after_a_deletion_may_use_that_memory_again() -> None:

@@ -26,6 +26,7 @@ from kvnode.mvcc.errors import CompactedError, UnloadedError
 from kvnode.mvcc.view import View
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.read.range_read import facts_of
+from kvnode.server.memory_ledger import LIGHT_PARTS
 from kvnode.storage.keyspace import prefix_end
 
 if TYPE_CHECKING:
@@ -178,7 +179,7 @@ class _Queue:
 
     def _pay_for(self, count: int) -> None:
         """Keep more of a long queue, as far as memory allows."""
-        room_keys = self._member.memory.watches.room_bytes // 4 // KEY_BYTES
+        room_keys = self._member.memory.watches.room_bytes // LIGHT_PARTS // KEY_BYTES
         more = max(0, min(count // KEPT_ONE_IN - self._paid_keys, room_keys))
         self._paid_keys += more
         self._charge(more * KEY_BYTES)

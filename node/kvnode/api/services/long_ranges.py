@@ -133,7 +133,7 @@ class LongRanges:
         flow, now_s = self._gate.flow(call), self._gate.now_s()
         memory = self._member.memory
         memory.requests.add_for((flow.client,), size_bytes)  # it is too late to refuse the write
-        steps = late.steps(memory.ceilings.txn)
+        steps = late.steps(memory.ceilings.writes)
         self._enter(self._late, _Reading(call, answer, late, steps, size_bytes, flow, requests[0].key, now_s))
 
     def _begin(
@@ -225,12 +225,13 @@ class LongRanges:
 
     def _check_room(self, queue: _Queue, reading: _Reading) -> None:
         memory, answers = self._member.memory, self._member.memory.answers
+        owner = (reading.flow.client,)
         # Most of what a write's ranges are charged with is only allocated at their end.
         needed_bytes = reading.held_bytes if queue is self._late else range_read.STEP_BYTES
         if (
             queue.held_bytes > answers.reserve_bytes
             and (answers.room_bytes < 0 or not memory.process_has_room(needed_bytes))
-            and answers.ledger.heavier((reading.flow.client,)) is None
+            and answers.ledger.heaviest(owner) == owner
         ):
             answers.refusals += 1
             raise answers.shortage(reading.held_bytes, "ask for fewer keys at a time", reading.held_bytes)

@@ -55,8 +55,8 @@ class WatchRoom:
 
     def _displace(self, owner: Owner, size_bytes: int) -> bool:
         """End watches of a much heavier client or connection.  Return whether that made enough room."""
-        heavier = self._account.ledger.heavier(owner, size_bytes)
-        while size_bytes > 0 and heavier is not None and (streams := self._streams.get(heavier)):
+        heaviest = self._account.ledger.heaviest(owner, size_bytes)
+        while size_bytes > 0 and heaviest != owner and (streams := self._streams.get(heaviest)):
             self._account.refusals += 1
             size_bytes -= next(reversed(streams.values()))(self._account.refusal(_ADVICE))
         return size_bytes <= 0

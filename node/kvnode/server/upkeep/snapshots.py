@@ -51,8 +51,6 @@ CLIENT_CHUNK_BYTES = 512 << 10
 MAX_OPEN = 32
 #: How long a stopping member waits for snapshots that are still being read.
 CLOSE_S = 0.5
-#: A received state is loaded beside the current one while the process stays below this part of its limit.
-BESIDE_PART = 0.7
 
 log = logging.getLogger(__name__)
 
@@ -344,9 +342,9 @@ class Snapshots:
                 member_id=self._identity.member_id,
                 operations=self._stats.operations,
             )
-            applier = await self._thread.run(
-                partial(load_within, load, self._memory.data_plan.limit * BESIDE_PART)
-            )
+            # Beside the current state, but only while both together would cause no warning.
+            plan = self._memory.data_plan
+            applier = await self._thread.run(partial(load_within, load, plan.overhead + plan.warning))
             self._stats.state_save_s.observe(self._loop.time() - staging_s)
             await self._consensus.applying.idle()  # a long command must end on the current state
         except BaseException:
