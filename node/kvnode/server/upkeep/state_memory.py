@@ -31,6 +31,8 @@ _METHOD: Final = "memory_limit"
 _WITH_DATA: Final = b"data"
 #: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
 _OLD_BUFFERS_BYTES: Final = 22 * 2**20
+#: Its cache doesn't give way to the data.  It is as large as the spare row, up to this size.
+_OLD_CACHE_BYTES: Final = 64 * 2**20
 
 log = logging.getLogger(__name__)
 
@@ -134,7 +136,7 @@ class StateMemory:
             self._plans[member_id] = None
         else:
             plan = plan_for(int(limit))
-            old_bytes = plan.data - plan.spare - _OLD_BUFFERS_BYTES  # its cache doesn't give way either
+            old_bytes = plan.data - min(plan.spare, _OLD_CACHE_BYTES) - _OLD_BUFFERS_BYTES
             self._plans[member_id] = _with_data(plan, int(data) if data else old_bytes)
         if self._find_smallest():
             self._memory.has_changed.set()
