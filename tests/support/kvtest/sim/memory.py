@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
-from kvnode.apply.footprint import KEY_BYTES, footprint_of
+from kvnode.apply.footprint import footprint_of
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.status import ReasonCode, StatusCode
 from kvtest.hunts.request_maker import Request
@@ -21,26 +21,28 @@ __all__ = ["SimMemory"]
 #: Members divide these with ``small_plan``.  Without floods, they have so much that it never matters.
 LIMITS = (128 << 20, 160 << 20)
 PLENTY_BYTES = 1 << 40
-_FLOOD_BYTES = 2500
-#: A write of the flood is prompt if no more than this many others are sent until its answer.
-_PROMPT_FLOODS = 10
+#: No owner is light enough for such a key while the data exceeds the capacity.
+_FLOOD_BYTES = 4000
+#: A member measures its data only after so many of them, so it may miss that others have filled it.
+_UNMEASURED_FLOODS = 10
+
+
+def _is_overfull(process: "Process") -> bool:
+    """Whether the live keys alone, which no compaction frees, exceed every member's capacity."""
+    return footprint_of(process.applier).keys > small_plan(max(LIMITS)).capacity
 
 
 class _Call(Call):
     def __init__(self, process: "Process", request: Request, *, is_flood: bool) -> None:
         super().__init__(request, {})
         self._process, self._is_flood = process, is_flood
-        self._sent_after = process.world.memory.sent
+        self._was_overfull = _is_overfull(process)
 
     def fail(self, code: StatusCode, message: str) -> None:
         super().fail(code, message)
         process, world = self._process, self._process.world
         needed_bytes = sum(footprint_of(process.applier))
-        memory, is_refused = world.memory, ReasonCode.MEMORY_FULL.numbers_in(message) is not None
-        is_prompt = code is StatusCode.OK and memory.sent - self._sent_after <= _PROMPT_FLOODS
-        if self._is_flood and (is_refused or is_prompt):
-            memory.judged += 1
-        if is_refused:
+        if ReasonCode.MEMORY_FULL.numbers_in(message) is not None:
             world.note("memory full", process.member_id, needed_bytes)
             plan = small_plan(min(LIMITS))
             # Writes that piled up may have taken the spare, and a paused compaction may outlast a wait.
@@ -49,24 +51,19 @@ class _Call(Call):
                 world.fail(InvariantBrokenError(f"a write beside the flood was refused: {message}"))
             if needed_bytes < plan.warning and not process.store.is_unloaded:
                 world.fail(InvariantBrokenError(f"refused with only {needed_bytes} bytes: {message}"))
-        elif code is StatusCode.OK and needed_bytes > memory.most_bytes:
-            world.fail(InvariantBrokenError(f"the data has outgrown every member: {needed_bytes} bytes"))
+        elif code is StatusCode.OK and self._is_flood and self._was_overfull and _is_overfull(process):
+            # Writes may pile up unapplied, as during an election.  But this one came after all those.
+            world.memory.late_floods += 1
+            if world.memory.late_floods > _UNMEASURED_FLOODS:
+                world.fail(InvariantBrokenError(f"the data has outgrown every member: {needed_bytes} bytes"))
 
 
 class SimMemory:
     def __init__(self, world: "SimWorld") -> None:
         self._world = world
         self._limits: dict[int, int] = {}
-        #: The flood's writes, and those that were refused or applied promptly.
-        self.sent = self.judged = 0
-
-    @property
-    def most_bytes(self) -> int:
-        """The capacity, and the writes that may have piled up unapplied, as during an election.
-
-        A real plan bounds those by the clients' row, which ``small_plan`` doesn't shrink.
-        """
-        return small_plan(max(LIMITS)).capacity + (self.sent - self.judged) * (_FLOOD_BYTES + KEY_BYTES)
+        #: The flood's writes that a member took although it was overfull.
+        self.late_floods = 0
 
     def limit_bytes(self, known_bytes: int = 0) -> int:
         """The limit of the process that asks."""
@@ -81,7 +78,7 @@ class SimMemory:
         """Add a long key.  Sometimes update a quiet one instead, or delete a part of the flood."""
         chance = self._world.chance
         key, draw = b"z/flood/%06d" % chance.randrange(10**6), chance.random()
-        if draw < 0.01:
+        if draw < 0.005:
             self._ask("DeleteRange", rpc.DeleteRangeRequest(key=key[:-5], range_end=key[:-5] + b":"))
         elif draw < 0.15:
             self._ask("Put", rpc.PutRequest(key=b"z/quiet/key"))
@@ -91,6 +88,5 @@ class SimMemory:
     def _ask(self, method: str, message: Message, *, is_flood: bool = False) -> None:
         if (process := self._world.somebody()) is not None:
             request = Request(f"/etcdserverpb.KV/{method}", [message.SerializeToString()])
-            self.sent += is_flood
             call = _Call(process, request, is_flood=is_flood)
             process.call(lambda: process.method(request.path).handler(request.payloads[0], call))

@@ -90,6 +90,23 @@ MUTANTS = (
         "True",
         "quotas",
     ),
+    # Memory.
+    Mutant(
+        "memory-unguarded",
+        "lets the data grow although its memory is full",
+        "kvnode.server.state_budget:StateBudget.admits",
+        "self.is_full and not",
+        "False and not",
+        "short-memory",
+    ),
+    Mutant(
+        "memory-blames-all",
+        "refuses the writes beside a flood too",
+        "kvnode.server.state_budget:StateBudget._take",
+        "not self._ledger.is_light(owner, size_bytes, room_bytes)",
+        "True",
+        "short-memory",
+    ),
     # Durability.
     Mutant(
         "promise-before-disk",

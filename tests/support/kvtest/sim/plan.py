@@ -164,7 +164,7 @@ PLANS = {
         repair_s=(0.01, 0.3),
     ),
     "short-memory": SimPlan(
-        floods=30.0, resizes=0.5, writes=8.0, reads=3.0, watches=3.0, backups=0.0, log_entries=300
+        floods=40.0, resizes=0.5, writes=8.0, reads=3.0, watches=3.0, backups=0.0, log_entries=300
     ),
 }
 
