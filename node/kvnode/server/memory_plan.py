@@ -25,7 +25,7 @@ class Plan(NamedTuple):
     program: int
     #: Page tables, and the files that are being written.
     kernel: int
-    #: ``_BUFFERS`` of equal size.  LevelDB reads its sizes only when it opens.
+    #: See ``_BUFFERS``.  LevelDB reads their size, and that of its cache, only when it opens.
     buffers: int
     block_cache: int
     #: Clients always have this, and borrow what the data doesn't need.
