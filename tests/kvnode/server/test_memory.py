@@ -3,6 +3,7 @@
 import pytest
 from kvnode.server import memory, memory_limit
 from kvnode.server.memory import MemoryBudget, MemoryBudgetError
+from kvnode.server.memory_ledger import Ledger
 from kvnode.server.memory_limit import used_bytes
 from kvnode.server.memory_plan import limit_for_data, plan_for
 from kvnode.server.upkeep.state_memory import RealRoom
@@ -48,7 +49,7 @@ def test_the_plan_adds_up_however_much_clients_borrow(monkeypatch, limit_bytes: 
     for data_bytes in (0, plan.warning, plan.data, plan.capacity):
         budget.state.needed_bytes = data_bytes
         budget.lend()
-        free_bytes = limit_bytes - plan.kernel - plan.overhead - data_bytes
+        free_bytes = limit_bytes - plan.kernel - plan.overhead - budget.cache_bytes - data_bytes
         assert plan.clients <= budget.total_bytes == min(free_bytes, budget.ceilings.total)
         advised_bytes = limit_for_data(data_bytes, limit_bytes)
         assert advised_bytes > limit_bytes
@@ -60,9 +61,9 @@ def test_all_data_fits_that_version_0_4_accepted(limit_mib: int, accepted_mib: i
     assert plan_for(limit_mib << 20).capacity > accepted_mib << 20
 
 
-@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 43), (256, 129), (512, 341)])
-def test_nothing_is_refused_with_the_data_that_version_0_3_served(limit_mib: int, held_mib: int) -> None:
-    """Measured with long keys. At 128 MiB, 0.3.0 was then killed. At the others, it refused large answers."""
+@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 44), (256, 151), (512, 358)])
+def test_nothing_is_refused_with_the_data_that_version_0_3_could_keep(limit_mib: int, held_mib: int) -> None:
+    """The most that was measured with 0.3.0: at its death, at 95 % of the limit, and at 90 %."""
     assert plan_for(limit_mib << 20).data >= held_mib << 20
 
 
@@ -75,6 +76,24 @@ def test_light_clients_overdraw_a_full_account_by_less_than_one_reserve() -> Non
         account.take_for((number,), account.reserve_bytes // 32)
     with pytest.raises(MemoryBudgetError):
         account.take_for((b"one more",), account.reserve_bytes // 32)
+
+
+@pytest.mark.parametrize(
+    ("asker", "size_bytes", "expected"),
+    [
+        pytest.param((), 0, ("heavy", 1), id="nobody asks"),
+        pytest.param(("new", 1), 49, ("heavy", 1), id="a light client"),
+        pytest.param(("new", 1), 50, ("new", 1), id="half as heavy"),
+        pytest.param(("other", 2), 10, ("other", 1), id="half as heavy, but a light connection"),
+        pytest.param(("heavy", 2), 0, ("heavy", 1), id="a light connection of the heaviest"),
+        pytest.param(("heavy", 2), 20, ("heavy", 2), id="a heavy one"),
+    ],
+)
+def test_the_heaviest_gives_way_and_whoever_asks_counts_twice(asker, size_bytes: int, expected) -> None:
+    ledger = Ledger()
+    for owner, held_bytes in ((("other", 1), 45), (("heavy", 1), 80), (("heavy", 2), 20)):
+        ledger.add(owner, held_bytes)
+    assert ledger.heaviest(asker, size_bytes) == expected
 
 
 def test_a_process_that_keeps_its_size_after_a_deletion_may_use_that_memory_again() -> None:
