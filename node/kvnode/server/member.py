@@ -213,7 +213,7 @@ class Member:
             self._transport,
             Reactions(
                 tick=self._tick,
-                applied=self._log_compaction.applied,
+                applied=self._applied,
                 cluster_changed=self._follow_cluster,
                 removed=self._removed,
                 compacted=self._compaction.start,
@@ -290,6 +290,10 @@ class Member:
         self.disk.tick(elapsed_s)
         self._stamper.tick()
 
+    def _applied(self, index: int, size_bytes: int) -> None:
+        self._log_compaction.applied(index, size_bytes)
+        self._state_memory.applied(size_bytes)
+
     def _follow_cluster(self) -> None:
         """Connect to exactly the current members, and end if a majority says that this one's data differs."""
         applier = self.applier
@@ -302,6 +306,7 @@ class Member:
             if member_id != self.member_id:
                 self._transport.remove_peer(member_id)
         self._joining.membership_changed()
+        self.memory.has_changed.set()
         if self.state.is_reader:
             self._jobs.start("measuring this reader's lag", self.readers.measure_lag)
         if applier.is_suspect and not self.consensus.failure.is_reported:

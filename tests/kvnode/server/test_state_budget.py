@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 from kvnode.api.server import Services
 from kvnode.api.wrapped_call import AwaitedCall
+from kvnode.apply.commands import CommandKind
 from kvnode.apply.footprint import footprint_of
 from kvnode.base.steps import finish
 from kvnode.config.node import NodeConfig
@@ -17,6 +18,7 @@ from kvnode.mvcc.view import View
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server import memory, memory_limit
 from kvnode.server.member import Member
+from kvnode.server.upkeep import state_memory
 from kvnode.server.upkeep.quota_compaction import Lack
 from kvnode.status import KvError, ReasonCode
 from kvtest.members.local_member import local_config
@@ -313,5 +315,24 @@ async def test_the_keys_of_a_lease_are_listed_only_if_the_process_has_room(site,
 async def test_nothing_is_measured_at_rest(site):
     await site.start(quota_compaction=True)
     await site.ask(pb.PutRequest(key=b"k"))
-    await until(lambda: all(wakeup._waiters for wakeup in site.member.state.wakeups))
-    assert len(site.member.state.wakeups) == 2
+    [compactor] = site.member.state.wakeups
+    await until(lambda: compactor._waiters and site.member.memory.has_changed._waiters)
+
+
+async def test_small_writes_are_measured_later_and_many_at_once(site, monkeypatch):
+    monkeypatch.setattr(state_memory, "QUIET_S", 3600.0)
+    await site.start()
+    has_changed = site.member.memory.has_changed
+    await until(lambda: has_changed._waiters and not has_changed.is_set())
+    await site.ask(pb.PutRequest(key=b"small"))
+    assert not has_changed.is_set()
+
+    # Not through a service, which measures by itself.
+    large = pb.PutRequest(key=b"k" * state_memory.QUIET_BYTES).SerializeToString()
+    await site.member.consensus.propose_and_wait(CommandKind.PUT, large)
+    await until(lambda: site.budget.footprint.keys > state_memory.QUIET_BYTES)
+
+    monkeypatch.setattr(state_memory, "QUIET_S", 0.01)
+    before_bytes = site.budget.footprint.keys
+    await site.member.consensus.propose_and_wait(CommandKind.PUT, pb.PutRequest(key=b"l").SerializeToString())
+    await until(lambda: site.budget.footprint.keys != before_bytes)

@@ -1,6 +1,7 @@
 """Unmaps the files that lists have mapped, so that a member's resident memory falls again."""
 
 import asyncio
+from itertools import islice
 from typing import Final
 
 from kvnode.base.beat import on_beat
@@ -16,4 +17,6 @@ async def unmap_idle_files(state: State) -> None:
     """Run for as long as the member does."""
     while True:
         await asyncio.sleep(on_beat(PERIOD_S))
-        await this_scheduler().run(state.applier.engine.unmap_idle(), Priority.UPKEEP)
+        steps = state.applier.engine.unmap_idle()
+        if list(islice(steps, 1)):  # usually there is none
+            await this_scheduler().run(steps, Priority.UPKEEP)

@@ -1,6 +1,6 @@
 """Follows the memory limits of all members, measures the data, and warns when it nears its capacity.
 
-The job sleeps while nothing changes and the data has enough memory.
+The job sleeps while the data has enough memory, until enough was written to make a difference.
 """
 
 import asyncio
@@ -26,6 +26,9 @@ CHECK_S: Final = 0.2
 #: How often to read the limits and to credit owners, and how often to repeat a warning.
 REFRESH_S: Final = 1.0
 WARN_S: Final = 300.0
+#: Entries of less than this size in all can add about 1 MiB.  They wake the job only after ``QUIET_S``.
+QUIET_BYTES: Final = 16 * 1024
+QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
 #: Asks for the data's row too.  0.4.0 ignores this, and understands only an answer without that row.
 _WITH_DATA: Final = b"data"
@@ -79,14 +82,27 @@ class StateMemory:
         self._refreshed_s = self._warned_s = -math.inf
         self._warned = (False, False)
         state.applier.store.resize_cache(memory.cache_bytes)
-        state.wakeups.append(memory.has_changed)
+        self._unseen_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
         this_scheduler().on_turn = self._trim
         calls.serve(_METHOD, self._answer, needs_leader=False)
+
+    def applied(self, size_bytes: int) -> None:
+        """Count entries that were applied."""
+        self._unseen_bytes += size_bytes
+        has_changed = self._memory.has_changed
+        if self._unseen_bytes >= QUIET_BYTES:
+            has_changed.set()
+        elif self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(on_beat(QUIET_S), has_changed.set)
 
     async def watch(self) -> None:
         has_changed = self._memory.has_changed
         while True:
             has_changed.clear()
+            if self._timer is not None:
+                self._timer.cancel()
+            self._unseen_bytes, self._timer = 0, None
             if self._now_s() - self._refreshed_s >= REFRESH_S:
                 self._refresh()
             self._measure()
