@@ -88,11 +88,11 @@ class NoteWriter:
 
     def _sync_when_idle(self) -> None:
         while not self._is_closed.wait(self._idle_at_s - monotonic()):
-            with self._lock, suppress(OSError):
+            with self._lock:
                 if self._descriptor is not None and monotonic() >= self._idle_at_s:
                     self._syncer = None
-                    sync_data(self._descriptor)
-                if self._syncer is None:
+                    with suppress(OSError):
+                        sync_data(self._descriptor)
                     return
 
 

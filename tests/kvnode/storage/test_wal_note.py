@@ -1,7 +1,9 @@
 """Stale bytes in the unsynced end of the Raft log are dropped. In a synced record, they are damage."""
 
+import errno
 import random
 import shutil
+import threading
 from contextlib import closing
 
 import pytest
@@ -96,6 +98,23 @@ def test_the_note_is_synced_once_the_log_is_idle_and_not_before(tmp_path, monkey
             now_s += 1
             wait_until(lambda: len(synced_ends) >= len(last_ends))
         assert synced_ends == last_ends
+
+
+def test_a_failed_sync_of_the_note_is_repeated_only_after_the_next_write(tmp_path, monkeypatch):
+    syncers = []
+
+    def fail(_):
+        syncers.append(threading.current_thread())
+        raise OSError(errno.EIO, "the disk has failed")
+
+    with opened(tmp_path, create=True) as engine:
+        monkeypatch.setattr(wal_note, "_IDLE_S", 0)
+        monkeypatch.setattr(wal_note, "sync_data", fail)
+        engine.note_synced()
+        wait_until(lambda: len(syncers) > 1 or (syncers and not syncers[0].is_alive()))
+        assert len(syncers) == 1
+        engine.note_synced()
+        wait_until(lambda: len(syncers) == 2)
 
 
 def test_a_dropped_record_is_reported_once_and_outlasts_its_segment(tmp_path, caplog):
