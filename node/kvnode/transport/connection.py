@@ -192,6 +192,7 @@ async def dial(
     if parts.scheme in ("https", "unixs"):
         if context is None:
             context = ssl.create_default_context()
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 would refuse many private CAs.
         established = loop.create_future()
         host = "localhost" if is_unix else parts.hostname or "localhost"
         protocol = TlsStream(connection, context, host, established)

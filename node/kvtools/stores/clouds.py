@@ -57,6 +57,7 @@ def region_of(bucket: str, options: StoreOptions) -> str | None:
         connection = http.client.HTTPConnection(url.netloc, timeout=10)
         if url.scheme == "https":
             context = ssl.create_default_context()
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Accept the same certificates as obstore.
             if authorities := _authorities(options, profile):
                 context.load_verify_locations(cadata=authorities)
             connection = http.client.HTTPSConnection(url.netloc, timeout=10, context=context)

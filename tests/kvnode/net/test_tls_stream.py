@@ -13,7 +13,7 @@ import pytest
 from kvnode.net import tls_stream
 from kvnode.net.tls_stream import TlsStream, accepting
 from kvnode.transport.connection import PeerConnection, dial
-from kvtest.certificates import TestAuthority
+from kvtest.certificates import TestAuthority, homemade_server
 from kvtest.waiting import DEADLINE_S, until
 
 MIB = 2**20
@@ -553,6 +553,18 @@ async def test_both_sides_of_a_connection_have_the_others_certificate(site: Site
         await until(lambda: served.accepted[0].received == [b"hello"])
         caller.close()
         await until(lambda: served.accepted[0].calls == ["made", "end", "lost"])
+
+
+async def test_a_caller_without_a_context_trusts_a_homemade_ca_of_the_system(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    context, ca_file = homemade_server(tmp_path)
+    async with Served(context) as served:
+        url = f"https://127.0.0.1:{served.port}"
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await dial(url, connection, None, DEADLINE_S)
+        monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))
+        (await dial(url, connection, None, DEADLINE_S)).close()
 
 
 async def test_a_failed_connection_raises_the_reason(contexts: Site, tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvtest.buckets import BUCKET, MockBucket, mock_bucket, use_dummy_credentials
+from kvtest.certificates import homemade_server
 from kvtest.ports import free_port
 from kvtools.stores import DeniedError, MissingError, Store, StoreError, StoreOptions, open_store
 from kvtools.stores.clouds import connect
@@ -79,6 +80,14 @@ def test_object_lock_gets_checksums(mock: MockBucket, size: int) -> None:
     assert mock.files["file"] == content
     with pytest.raises(DeniedError, match="file can't be deleted: AccessDenied: The object is locked"):
         s3(mock).delete("file")
+
+
+def test_a_store_with_a_homemade_ca_tells_its_region(tmp_path: Path) -> None:
+    context, ca_file = homemade_server(tmp_path)
+    with mock_bucket(context) as mock:
+        mock.region, mock.files["file"] = "eu-west-1", b"content"
+        store = open_store(f"s3://{BUCKET}", StoreOptions(endpoint=mock.url, ca_file=ca_file, retries=1))
+        assert store.read("file") == b"content"
 
 
 def test_a_bucket_in_another_region_is_found(mock: MockBucket) -> None:

@@ -1,5 +1,6 @@
 """Certificate authorities for tests, and the ordinary certificates that they issue, as files."""
 
+import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -7,7 +8,7 @@ from cryptography import x509
 from kvtest import pki
 from kvtest.processes import MemberFiles
 
-__all__ = ["TestAuthority"]
+__all__ = ["TestAuthority", "homemade_server"]
 
 
 class TestAuthority:
@@ -54,3 +55,14 @@ class TestAuthority:
     def _write(self, name: str, content: bytes) -> Path:
         (self._directory / name).write_bytes(content)
         return self._directory / name
+
+
+def homemade_server(directory: Path) -> tuple[ssl.SSLContext, Path]:
+    """Return a server's context and its CA's file.  They lack extensions that Python 3.13 asks for."""
+    root = pki.authority()
+    leaf = pki.issue("server", root, pki.hosts("127.0.0.1"))
+    (directory / "ca.crt").write_bytes(root.pem)
+    (directory / "server.pem").write_bytes(leaf.pem + leaf.key_pem())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(directory / "server.pem")
+    return context, directory / "ca.crt"
