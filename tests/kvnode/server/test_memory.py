@@ -61,9 +61,9 @@ def test_all_data_fits_that_version_0_4_accepted(limit_mib: int, accepted_mib: i
     assert plan_for(limit_mib << 20).capacity > accepted_mib << 20
 
 
-@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 44), (256, 151), (512, 358)])
+@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 44), (256, 156), (512, 357), (1024, 770)])
 def test_nothing_is_refused_with_the_data_that_version_0_3_could_keep(limit_mib: int, held_mib: int) -> None:
-    """The most that was measured with 0.3.0: at its death, at 95 % of the limit, and at 90 %."""
+    """Measured with long keys: at its death, and at 96, 90 and 87 % of the limit."""
     assert plan_for(limit_mib << 20).data >= held_mib << 20
 
 
