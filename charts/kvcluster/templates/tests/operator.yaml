@@ -33,6 +33,7 @@ spec:
           import json, pathlib, ssl, urllib.request
           home = pathlib.Path("/var/run/secrets/kubernetes.io/serviceaccount")
           trust = ssl.create_default_context(cafile=home / "ca.crt")
+          trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it would refuse the CAs of many clusters
           for scope in {{ ternary "[\"\"]" (printf "[f\"namespaces/{name}/\" for name in %s]" (toJson .Values.watchNamespaces)) (empty .Values.watchNamespaces) }}:
               for kind in ("kvclusters", "kvsnapshots", "kvusers"):
                   url = f"https://kubernetes.default.svc/apis/kvcluster.dev/v1beta1/{scope}{kind}?limit=1"
