@@ -10,6 +10,10 @@ bench-kubernetes: bench-tools ## measure both under the traffic of API servers; 
 bench-replay: compiled ## give the same entries to this state machine and another, and compare CPU time and results; FORMER=checkout
 	$(BIN)/python tests/bench/replay.py $(if $(FORMER),--checkout $(FORMER))
 
+bench-twins: compiled ## compare two checkouts as followers of one cluster, and divide the leader's time into stages; FORMER=checkout; needs Go and perf
+	@tests/need $@ go perf
+	$(BIN)/python tests/bench/twins.py --stages $(if $(FORMER),--checkout $(FORMER))
+
 bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put', FORMER=checkout in place of etcd
 	$(BIN)/python tests/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' \
 	  $(if $(FORMER),--checkout $(FORMER))
