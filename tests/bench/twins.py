@@ -9,7 +9,6 @@ With --stages, it also divides the time of the leader's main thread, which needs
 """
 
 import argparse
-import asyncio
 import signal
 import sys
 import tempfile
@@ -18,19 +17,10 @@ from pathlib import Path
 
 import stages
 from control_plane import FLAGS, Run, add_load_options, build, running_clients
-from kvclient import TlsConfig
-from kvclient.aio import Client
 from servers import SERVERS, Cluster, command_of, running_cluster
+from vs_etcd import let_the_first_lead
 
 LEADER, OURS, OTHER = range(3)
-
-
-async def move_leader(cluster: Cluster) -> None:
-    files = cluster.tls
-    assert files is not None
-    tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
-    async with Client(cluster.endpoints, tls=tls) as client:
-        await client.maintenance.move_leader(cluster.members[LEADER].status().header.member_id)
 
 
 def measure(cluster: Cluster, run: Run, phase: str, seconds: int, profile: stages.Profile | None) -> str:
@@ -70,7 +60,7 @@ def main() -> int:
             running_cluster(SERVERS["ours"], 3, directory, FLAGS, is_tls=True, last_command=other) as cluster,
             running_clients(program, cluster, given) as run,
         ):
-            asyncio.run(move_leader(cluster))
+            let_the_first_lead(cluster)
             print(measure(cluster, run, "rest", given.rest_s, profile), flush=True)
             run.ask("fill")
             print(measure(cluster, run, "held", given.held_s, profile), flush=True)
