@@ -78,7 +78,7 @@ def is_tombstone(packed: int) -> bool:
 
 
 def scattered(packed: int) -> int:
-    """Return a change's key for dictionaries.  They begin with the lowest bits, which most changes share."""
+    """Return a dictionary key for a change.  Packed revisions would collide: most have the same low bits."""
     return packed ^ packed >> MAIN_SHIFT
 
 

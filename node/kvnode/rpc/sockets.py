@@ -33,7 +33,7 @@ def queued_bytes(transport: Any) -> tuple[int, int]:
 
 
 def _memory_of(descriptor: int) -> bytes:
-    # uvloop's own ``getsockopt`` does the same with a ``socket.socket``, which takes three times as long.
+    # uvloop's own ``getsockopt`` does the same with a ``socket.socket``, which is slower to create.
     borrowed = socket.SocketType(0, 0, 0, descriptor)
     try:
         return borrowed.getsockopt(socket.SOL_SOCKET, _MEMINFO, _QUEUES.size)

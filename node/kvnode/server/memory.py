@@ -202,7 +202,7 @@ class MemoryBudget:
 
     @property
     def cache_bytes(self) -> int:
-        """What the data has left of the spare row."""
+        """The part of the spare row that the data doesn't use."""
         return max(0, min(self.plan.spare, self.data_plan.capacity - self.state.needed_bytes))
 
     @property

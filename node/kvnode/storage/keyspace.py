@@ -110,7 +110,7 @@ def log_entry_key(index: int) -> bytes:
 
 def revision_key(main: int, sub: int, is_tombstone: bool = False) -> bytes:
     """Return the key of one change: 17 bytes, 18 for a deletion."""
-    if 0 <= main < 1 << 32 and 0 <= sub < 256:  # compiled, this is three times as fast as ``struct``
+    if 0 <= main < 1 << 32 and 0 <= sub < 256:  # compiled, this is faster than ``struct``
         high, low = _BYTES[main >> 24], _BYTES[main & 255]
         middle = _BYTES[main >> 16 & 255], _BYTES[main >> 8 & 255]
         key = b"r\0\0\0\0%b%b%b%b\0\0\0\0\0\0\0%b" % (high, middle[0], middle[1], low, _BYTES[sub])

@@ -1,6 +1,6 @@
 """Follows the memory limits of all members, measures the data, and warns when it nears its capacity.
 
-The job sleeps while the data has enough memory, until enough was written to make a difference.
+The job sleeps while the data has enough memory, until writes may have changed that.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ CHECK_S: Final = 0.2
 #: How often to read the limits and to credit owners, and how often to repeat a warning.
 REFRESH_S: Final = 1.0
 WARN_S: Final = 300.0
-#: Entries of less than this size in all can add about 1 MiB.  They wake the job only after ``QUIET_S``.
+#: Until entries add up to this size, they wake the job only after ``QUIET_S``.  They add about 1 MiB at most.
 QUIET_BYTES: Final = 16 * 1024
 QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
@@ -34,7 +34,7 @@ _METHOD: Final = "memory_limit"
 _WITH_DATA: Final = b"data"
 #: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
 _OLD_BUFFERS_BYTES: Final = 22 * 2**20
-#: Its cache doesn't give way to the data.  It is as large as the spare row, up to this size.
+#: The cache of 0.4.0 doesn't shrink as the data grows.  It is as large as the spare row, up to this size.
 _OLD_CACHE_BYTES: Final = 64 * 2**20
 
 log = logging.getLogger(__name__)

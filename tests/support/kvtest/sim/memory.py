@@ -23,7 +23,7 @@ LIMITS = (128 << 20, 160 << 20)
 PLENTY_BYTES = 1 << 40
 #: No owner is light enough for such a key while the data exceeds the capacity.
 _FLOOD_BYTES = 4000
-#: A member measures its data only after so many of them, so it may miss that others have filled it.
+#: A member may accept this many such keys before it measures its data again and finds its memory full.
 _UNMEASURED_FLOODS = 10
 
 
