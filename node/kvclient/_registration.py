@@ -43,7 +43,7 @@ class Registration:
     async def __aenter__(self) -> Self:
         if self._session is not None:
             raise RuntimeError("this registration is in use already")
-        session = self._session = Session(self._client, ttl_s=self._ttl_s)
+        session = self._session = self._new_session()
         self._value = self._first_value
         try:
             await session.start()
@@ -65,18 +65,22 @@ class Registration:
         if session is not None:
             await session.close()
 
+    def _new_session(self, lease_id: int = 0) -> Session:
+        session = Session(self._client, ttl_s=self._ttl_s, lease_id=lease_id)
+        session._reporters += 1  # ``_note_loss`` warns, and the lease may outlast an outage.
+        return session
+
     async def _keep(self, session: Session) -> None:
-        backoff, is_in_doubt = Backoff(0.05, 2), False
+        backoff = Backoff(0.05, 2)
+        failure: KvClientError | None = None
         while self._session is session:
             try:
-                if is_in_doubt or session.is_lost:
+                if isinstance(failure, LeaseNotFoundError) or session.is_lost:
+                    self._note_loss(str(failure or "its lease was not renewed in time"))
                     session = self._session = await self._renewed(session)
                 failure = await first_of(session.lost(), self._guard_key(session, backoff))
             except KvClientError as error:
                 failure = without_frames(error)
-            is_in_doubt = isinstance(failure, LeaseNotFoundError)
-            if is_in_doubt or session.is_lost:
-                self._note_loss(str(failure))
             await asyncio.sleep(backoff.take_s())
 
     async def _renewed(self, former: Session) -> Session:
@@ -85,7 +89,7 @@ class Registration:
             lease_id = (await self._client.lease.keep_alive_once(former.lease_id)).ID
         except LeaseNotFoundError:
             lease_id = 0
-        session = Session(self._client, ttl_s=self._ttl_s, lease_id=lease_id)
+        session = self._new_session(lease_id)
         await session.start()
         in_background(former.orphan())
         return session

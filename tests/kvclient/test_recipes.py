@@ -119,6 +119,21 @@ async def test_a_registration_outlives_a_pause_longer_than_its_ttl(client, kv, s
         await until(lambda: registration.is_registered and kv.get(space))
 
 
+@pytest.mark.costly
+@pytest.mark.impatient
+def test_an_outage_warns_of_the_registration_and_not_of_its_lease(tmp_path, caplog):
+    with (
+        ClusterProcesses(tmp_path) as cluster,
+        sync.Client(cluster.endpoints, **PATIENT) as kv,
+        kv.registration("me", "", ttl_s=2) as registration,
+    ):
+        cluster.stop()
+        wait_until(lambda: "the registration 'me' was lost" in caplog.text)
+        cluster.start()
+        wait_until(lambda: registration.is_registered)
+    assert "its keys with it" not in caplog.text
+
+
 async def test_tasks_count_exactly(client, space):
     async def change(old):
         return plus_one(old)
