@@ -87,13 +87,21 @@ class NoteWriter:
                 os.close(descriptor)
 
     def _sync_when_idle(self) -> None:
+        with suppress(OSError):
+            if (descriptor := self._wait_until_idle()) is not None:
+                try:
+                    sync_data(descriptor)  # without the lock, which the log's next write needs
+                finally:
+                    os.close(descriptor)
+
+    def _wait_until_idle(self) -> int | None:
+        """Return a new descriptor of the note, or None if it was closed first."""
         while not self._is_closed.wait(self._idle_at_s - monotonic()):
             with self._lock:
                 if self._descriptor is not None and monotonic() >= self._idle_at_s:
                     self._syncer = None
-                    with suppress(OSError):
-                        sync_data(self._descriptor)
-                    return
+                    return os.dup(self._descriptor)
+        return None
 
 
 def _with_crc(fields: bytes) -> bytes:

@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 
 import google_crc32c
 
-from kvnode.storage.directories import write_file
+from kvnode.storage.directories import replacing
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.wal_format import (
     CONTINUED,
@@ -106,7 +106,8 @@ def load_segment(
 def keep_dropped(segment: Segment) -> None:
     """Report the bytes after a segment's last record, and copy them, because it may soon be deleted."""
     copy = Path(segment.path).with_name(f"cut-at-{segment.end}-{segment.number}")
-    write_file(copy, read_bytes(segment, segment.end, segment.size - segment.end).rstrip(b"\0"))
+    with replacing(copy) as file:
+        file.write(read_bytes(segment, segment.end, segment.size - segment.end).rstrip(b"\0"))
     log.warning(
         "dropping a write that a crash or a power failure has left incomplete: %s from byte %d on."
         " Its bytes stay in %s until you delete that file",

@@ -14,7 +14,7 @@ from kvnode.storage.wal import WalEngine, segment_files
 from kvnode.storage.wal_note import NOTE, read_note
 from kvtest.effort import effort
 from kvtest.processes import ClusterProcesses
-from kvtest.waiting import wait_until
+from kvtest.waiting import DEADLINE_S, wait_until
 
 
 def opened(path, *, create=False):
@@ -117,6 +117,21 @@ def test_a_failed_sync_of_the_note_is_repeated_only_after_the_next_write(tmp_pat
         wait_until(lambda: len(syncers) == 2)
 
 
+def test_a_slow_sync_of_the_note_holds_up_no_write(tmp_path, monkeypatch):
+    disk = threading.Barrier(2, timeout=DEADLINE_S)
+    with opened(tmp_path, create=True) as engine:
+        monkeypatch.setattr(wal_note, "_IDLE_S", 0)
+        monkeypatch.setattr(wal_note, "sync_data", lambda _: disk.wait())
+        engine.note_synced()
+        wait_until(lambda: disk.n_waiting)
+        monkeypatch.setattr(wal_note, "_IDLE_S", 3600)
+        end = put(engine, b"key", b"v")
+        engine.note_synced()
+        assert (read_note(str(tmp_path)).end, disk.n_waiting) == (end, 1)
+        monkeypatch.undo()
+        disk.wait()
+
+
 def test_a_dropped_record_is_reported_once_and_outlasts_its_segment(tmp_path, caplog):
     with opened(tmp_path, create=True) as engine:
         start = put(engine, b"first", b"v")
@@ -133,6 +148,7 @@ def test_a_dropped_record_is_reported_once_and_outlasts_its_segment(tmp_path, ca
     [message], [copy] = caplog.messages, tmp_path.glob("cut-*")
     assert f"{segment} from byte {start} on. Its bytes stay in {copy} " in message
     assert (segment.exists(), copy.read_bytes()) == (False, dropped)
+    assert copy.stat().st_mode & 0o077 == 0
 
 
 def test_a_note_that_is_spoiled_or_of_another_log_is_replaced(tmp_path):
