@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from kvnode.base.beat import on_beat
 from kvnode.rpc.sockets import address_text, discard_unsent, queued_bytes
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.memory_ledger import Ledger, Owner
@@ -197,8 +198,13 @@ class HeldMemory:
             is_tls = is_tls or transport.get_extra_info("ssl_object") is not None
             share = self.shares[key] = Share(self, key, transport, is_tls)
             if self._timer is None:
-                self._timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
+                self._plan_check()
         return share
+
+    def _plan_check(self) -> None:
+        self._timer = None
+        if self.shares:
+            self._timer = asyncio.get_running_loop().call_later(on_beat(CHECK_S), self.check)
 
     def measure_soon(self, share: Share) -> None:
         """Measure a socket again and again, for as long as it empties."""
@@ -216,7 +222,7 @@ class HeldMemory:
         """Find the stalled connections, and close them if the budget has refused somebody."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(CHECK_S, self.check) if self.shares else None
+        self._plan_check()
         for share in list(self.shares.values()):
             share.refresh()
             share.check_progress()

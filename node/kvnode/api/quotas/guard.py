@@ -21,6 +21,7 @@ from kvnode.apply.quotas.kubernetes import is_being_deleted, is_encrypted
 from kvnode.apply.quotas.rules import Rule
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthError
+from kvnode.base.beat import on_beat
 from kvnode.base.scheduler import Priority, Work, this_scheduler
 from kvnode.pb.rpc_pb2 import PutRequest, TxnRequest, TxnResponse
 from kvnode.server.errors import RequestTimeoutError
@@ -59,7 +60,7 @@ class QuotaGuard:
         self._uncounted = member.applier.quotas.uncounted
         self._held: list[Passage] = []
         self._poll: asyncio.TimerHandle | None = None
-        self._timer = self._loop.call_later(BURST_S, self._settle)
+        self._timer = self._loop.call_later(on_beat(BURST_S), self._settle)
 
     def close(self) -> None:
         self._timer.cancel()
@@ -171,7 +172,7 @@ class QuotaGuard:
 
     def _settle(self) -> None:
         """Charge the writes of other members, and forget what is no longer needed."""
-        self._timer = self._loop.call_later(BURST_S, self._settle)
+        self._timer = self._loop.call_later(on_beat(BURST_S), self._settle)
         applier, now_s = self._member.applier, self.now_s()
         for rule in applier.quotas.table.by_pattern.values():
             for prefix in list(rule.remote_bytes) if rule.rate else ():
