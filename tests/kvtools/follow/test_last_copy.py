@@ -18,6 +18,7 @@ from kvclient.keys import everything
 from kvclient.methods import ROLE_LIST, TXN
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.rpc_pb2 import AuthRoleListRequest, TxnRequest
+from kvnode.server.memory_plan import plan_for
 from kvtest.following import contents, eventually, following, kvctl, last_steps
 from kvtest.memory_limit import on_small_machine
 from kvtest.processes import ClusterProcesses, server_command
@@ -177,7 +178,7 @@ async def test_a_standby_waits_for_more_memory(start: Start, connect: Connect) -
         return "doesn't fit into memory" in (await control.status(target)).problem
 
     async with following(source, target := connect(standby)):
-        for _ in range(130):
+        for _ in range(plan_for(128 << 20).capacity // (100 * 4000) + 1):
             puts = [{"request_put": {"key": os.urandom(4000)}} for _ in range(100)]
             revision = (await source.call(TXN, TxnRequest(success=puts))).header.revision
         await eventually(tells, "the status names the memory")

@@ -1,5 +1,7 @@
 """Archives a standby, to spare the source. Its restores must be the source's states of their times."""
 
+from datetime import UTC, datetime
+
 from kvtest.bad_days.archives import Archive
 from kvtest.bad_days.source import Source
 from kvtest.bad_days.stage import Stage, has_history, time_text
@@ -38,7 +40,16 @@ class StandbyBackups:
             stage.check("restore-is-true", found.has_keys_of(truth.states), found)
         for time_s in () if self._standbys["a"].has_switched else self._source.quiet_times_s[-2:]:
             found = self._archive.restore(f"--time={time_text(time_s)}")
-            if found and not found.command.warnings:
+            is_claimed = found is not None and not found.command.warnings
+            if is_claimed or self._is_in_hole(time_s):  # there, a refusal is the true answer
                 right = [state for each in truth.histories for state in each.at(time_s, _LATENESS_S)]
                 text = f"{time_text(time_s)} gave {found}"
-                stage.check("standby-time-is-true", found.has_keys_of(right), text)
+                stage.check("standby-time-is-true", not is_claimed or found.has_keys_of(right), text)
+
+    def _is_in_hole(self, time_s: float) -> bool:
+        time = datetime.fromtimestamp(time_s, UTC)
+        return any(
+            datetime.fromisoformat(hole["from"]) < time < datetime.fromisoformat(hole["to"])
+            for window in self._archive.windows()
+            for hole in window.get("holes", ())
+        )
