@@ -15,6 +15,7 @@ from kvnode.pb import rpc_pb2 as pb
 from kvtest.members.served_member import Client, WatchStream
 from kvtest.memory_limit import limited_member, peak_mib
 from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.waiting import until
 
 nightly = pytest.mark.nightly
 
@@ -149,9 +150,18 @@ async def test_large_ranges(pod: Pod) -> None:
     check_pairs((await client.kv("KV/Range", everything)).kvs, 2 * KEYS)
     await pod.serves_others()
     pod.report(f"all pairs, 400 MB, while {len(unread)} other clients ask for the same")
-    read = {"request_range": ALL}
+    read, by_value = {"request_range": ALL}, pb.RangeRequest(**ALL, sort_target="VALUE")
+
+    async def is_refused_for_good() -> bool:
+        return (await client.refused("KV/Range", by_value))[0] != grpc.StatusCode.UNAVAILABLE
+
+    # Beside unread answers, a read that is half done may still fit later, so it gets Unavailable.
+    assert "not enough memory" in (await client.refused("KV/Range", by_value))[1]
+    for call in unread:
+        call.cancel()
+    await until(is_refused_for_good)
     for name, method, request, text in (
-        ("sorted by value", "KV/Range", pb.RangeRequest(**ALL, sort_target="VALUE"), "not enough memory"),
+        ("sorted by value", "KV/Range", by_value, "not enough memory"),
         ("in a txn", "KV/Txn", pb.TxnRequest(success=[read]), "not enough memory"),
         (
             "with a put",
