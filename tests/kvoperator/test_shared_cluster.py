@@ -240,6 +240,9 @@ async def test_the_service_goes_through_all_types(api_server: ApiServer, client:
         del wanted["metadata"]["ownerReferences"]
         live = await client.apply(wanted)
         assert drift(wanted, live) is None
+        # Wait for the server's cache. If that lags, the next patch runs twice, and finds its own port taken.
+        cached = f"{SERVICES.path('types', 'demo')}?resourceVersion={live['metadata']['resourceVersion']}"
+        assert api_server.request("GET", cached)[0] == 200
         spec: Manifest = live["spec"]
         return spec
 
@@ -249,7 +252,8 @@ async def test_the_service_goes_through_all_types(api_server: ApiServer, client:
     balanced = {"type": "LoadBalancer", "loadBalancerClass": "example.com/a", "sessionAffinity": "ClientIP"}
     services = [
         {},
-        {"type": "NodePort", "nodePort": 30379, "internalTrafficPolicy": "Local", "labels": {"a": "b"}},
+        # Kubernetes gives the lowest ports to other Services only if it has no others.
+        {"type": "NodePort", "nodePort": 30079, "internalTrafficPolicy": "Local", "labels": {"a": "b"}},
         {**balanced, "externalTrafficPolicy": "Local", "trafficDistribution": "PreferClose"},
         {**balanced, "allocateLoadBalancerNodePorts": False, "appProtocol": "grpc"},
     ]
