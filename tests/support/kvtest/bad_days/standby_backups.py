@@ -1,8 +1,6 @@
 """Archives a standby, to spare the source. Its restores must be the source's states of their times."""
 
-from datetime import UTC, datetime
-
-from kvtest.bad_days.archives import Archive
+from kvtest.bad_days.archives import Archive, seconds_of
 from kvtest.bad_days.source import Source
 from kvtest.bad_days.stage import Stage, has_history, time_text
 from kvtest.bad_days.standbys import Standbys
@@ -47,9 +45,8 @@ class StandbyBackups:
                 stage.check("standby-time-is-true", not is_claimed or found.has_keys_of(right), text)
 
     def _is_in_hole(self, time_s: float) -> bool:
-        time = datetime.fromtimestamp(time_s, UTC)
         return any(
-            datetime.fromisoformat(hole["from"]) < time < datetime.fromisoformat(hole["to"])
+            seconds_of(hole["from"]) < time_s < seconds_of(hole["to"])
             for window in self._archive.windows()
             for hole in window.get("holes", ())
         )
