@@ -5,11 +5,10 @@ case "${1:--}" in
 esac
 # Data of 0.4.0 or earlier lack the files by which a start script tells them from an empty volume.
 for data in "${ETCD_DATA_DIR:-.}" ./*.etcd ./*.kvnode /var/lib/etcd /etcd-data /bitnami/etcd/data; do
-  if [ -O "$data/identity.json" ] && [ -f "$data/lock" ] &&
-    [ ! -e "$data/member-expected" ] && [ ! -e "$data/member/wal" ]; then
+  if [ -O "$data/identity.json" ] && [ -f "$data/lock" ] && [ ! -e "$data/member/wal" ]; then
     python3 -I -c 'import pathlib, sys
 from kvnode.storage.member_folder import make_member_folder
-make_member_folder(pathlib.Path(sys.argv[1]), is_new=False)' "$data"
+make_member_folder(pathlib.Path(sys.argv[1]))' "$data"
   fi
 done
 exec "$@"

@@ -149,16 +149,17 @@ def restore_snapshot(
     """Create the data directory of member ``name`` in a new cluster, with the data of a snapshot.
 
     The snapshot may be etcd's.  With ``checks_hash=False``, the SHA-256 at its end may be wrong.
-    With ``like_etcdutl``, moving the folder ``member`` moves the restore.
+    With ``like_etcdutl``, it gets a placeholder for etcd's database.
 
     Raises:
         ValueError: The arguments contradict each other.
         SnapshotFileError: The snapshot is damaged, or the directory exists or can't be written.
     """
     from kvnode.backup.restore import restore
+    from kvnode.storage.data_dir import DataDirectory
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.member_folder import database_warnings, make_member_folder, make_movable
+    from kvnode.storage.member_folder import backup_warnings, make_member_folder
 
     members = parse_initial_cluster(initial_cluster)
     if name not in members:
@@ -184,12 +185,12 @@ def restore_snapshot(
             wal_dir=wal_dir,
             checks_hash=checks_hash,
         )
+        with DataDirectory(data_dir, DiskEngines()) as directory:
+            directory.use_member_folder()
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
-    make_member_folder(Path(data_dir), is_new=True)
-    if like_etcdutl:
-        make_movable(Path(data_dir))
-    for warning in (*result.warnings, *database_warnings(Path(data_dir))):
+    make_member_folder(Path(data_dir), with_database=like_etcdutl)
+    for warning in (*result.warnings, *backup_warnings(Path(data_dir), replaces_etcd=like_etcdutl)):
         warn(warning)
     return RestoredSnapshot(
         data_dir=data_dir,

@@ -28,8 +28,9 @@ def flood(stage: Stage, method: str, request: Callable[[int], bytes], clients: i
     except LoadError as error:
         if "MemoryFull" not in str(error):
             raise
+    finally:  # 0.3.0 refuses nothing, and is killed.
+        stage.notes.append(f"{next(numbers):,} requests")
     stage.note_refusal()
-    stage.notes.append(f"{next(numbers):,} requests")
 
 
 def keys(key_bytes: int, versions: int, stage: Stage, *, is_restored: bool = False) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
+from kvnode.storage.layout import HOME
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -122,14 +123,14 @@ async def test_a_member_with_damaged_data_refuses_to_start(cluster: MakeCluster,
     member.terminate()
     await asyncio.to_thread(member.restart)
     member.terminate()
-    whole = shutil.copytree(member.data_dir, tmp_path / "whole")
+    whole = shutil.copytree(member.data_dir, tmp_path / "whole", symlinks=True)
     for damage in (damage_identity, delete_log, delete_state, damage_log, damage_manifest, damage_table):
-        damage(member.data_dir)
+        damage(member.data_dir / HOME)
         member.start()
         assert await asyncio.to_thread(member.wait_exit) == DAMAGED, damage
         assert str(member.data_dir) in last_line(member)
         member.wipe()
-        shutil.copytree(whole, member.data_dir)
+        shutil.copytree(whole, member.data_dir, symlinks=True)
 
 
 def test_a_port_in_use_is_named_with_its_flag(cluster: MakeCluster) -> None:

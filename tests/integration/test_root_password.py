@@ -67,7 +67,7 @@ def test_three_members_that_start_at_once_serve_only_root(tmp_path, monkeypatch)
 def test_a_cluster_of_an_earlier_version_keeps_its_clients_except_in_the_etcd_image(tmp_path, monkeypatch):
     with ClusterProcesses(tmp_path, 1) as cluster:
         member = cluster[0]
-        next(tmp_path.rglob("new-cluster")).unlink()
+        next(tmp_path.rglob("new-cluster")).resolve().unlink()
         for variable, value, status, logged in (
             ("ALLOW_NONE_AUTHENTICATION", "no", 200, "NOT PROTECTED by Bitnami's variables"),
             ("ETCD_ROOT_PASSWORD", "s3cret", 200, "NOT PROTECTED: authentication is off"),
@@ -82,7 +82,7 @@ def test_a_cluster_of_an_earlier_version_keeps_its_clients_except_in_the_etcd_im
 
 def test_members_that_join_an_old_cluster_lock_no_client_out(tmp_path, monkeypatch):
     with ClusterProcesses(tmp_path, 1) as cluster:
-        next(tmp_path.rglob("new-cluster")).unlink()
+        next(tmp_path.rglob("new-cluster")).resolve().unlink()
         cluster[0].restart()
         for variable, value in (("ALLOW_NONE_AUTHENTICATION", "no"), ("ETCD_ROOT_PASSWORD", "s3cret")):
             monkeypatch.setenv(variable, value)

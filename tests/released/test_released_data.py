@@ -10,6 +10,7 @@ import pytest
 from kvnode.storage.data_dir import DataDirectory, DataDirectoryForeignError
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.inspection import inspect
+from kvnode.storage.layout import HOME
 from kvnode.storage.seal import read_seal
 from kvtest.processes import MemberProcess
 from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode
@@ -95,3 +96,18 @@ def test_a_directory_goes_back_to_its_release_and_forward_again(
             call.log_in("root")
             call("KV/Put", key=b"app/written", value=b"x" * 10_000)
         expected = contents(member)
+
+
+def test_data_in_the_folder_member_go_back_to_040_and_forward_again(member, tmp_path):
+    expected = extract("fceea2f9", tmp_path)
+    (member.data_dir / HOME).mkdir(parents=True)
+    new, old = member.command, released_kvnode("fceea2f9", tmp_path)
+    for command in (new, old, new):
+        member.command = command
+        member.restart()
+        assert contents(member) == expected
+        with connect(member) as call:
+            call.log_in("root")
+            call("KV/Put", key=b"app/written", value=b"x" * 10_000)
+        expected = contents(member)
+    assert (member.data_dir / HOME / "state-1/CURRENT").exists()

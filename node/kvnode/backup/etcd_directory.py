@@ -19,17 +19,15 @@ from kvnode.etcd_files.importing import EtcdSnapshot
 from kvnode.storage.data_dir import DataDirectory, DataDirectoryForeignError, read_identity
 from kvnode.storage.directories import sync_directory, write_file
 from kvnode.storage.engines import DiskEngines
-from kvnode.storage.member_folder import IMPORT_NOTE
+from kvnode.storage.member_folder import DATABASE, IMPORT_NOTE
 from kvnode.system import lock_file
 
 __all__ = ["UsedByEtcdError", "import_restored"]
 
 log = logging.getLogger(__name__)
 
-_NOTE: Final = f"member/{IMPORT_NOTE}"
 _NOTE_TEXT: Final = b"kvnode has imported these files. They lack all later writes, and may be deleted.\n"
 _STAGE: Final = "importing"
-_DATABASE: Final = "member/snap/db"
 #: Covers bbolt's two meta pages, one of which each transaction changes.
 _HEAD_BYTES: Final = 128 << 10
 #: The buckets that are the same on all members.
@@ -70,7 +68,7 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
     """
     logs = wal_dir if wal_dir and any(wal_dir.glob("*.wal")) else data_dir / "member/wal"
     first_log = read_first_log(logs)
-    note, stage, database = data_dir / _NOTE, data_dir / _STAGE, data_dir / _DATABASE
+    note, stage, database = data_dir / IMPORT_NOTE, data_dir / _STAGE, data_dir / DATABASE
     has_etcd_run = first_log is None and any(logs.glob("*.wal"))
     if note.exists() and (has_etcd_run or _is_replaced(database, note)):
         raise _two_stores(data_dir, "files of etcd that have changed since their import")
@@ -153,6 +151,7 @@ def _move_up(stage: Path) -> None:
 def _two_stores(data_dir: Path, other: str) -> DataDirectoryForeignError:
     return DataDirectoryForeignError(
         str(data_dir),
-        f"holds both a member's data and {other}. To go on with the member's data, move the contents of"
-        f" {data_dir / 'member'} away. To use etcd's, restore its snapshot into an empty directory",
+        f"holds both a member's data and {other}. To go on with the member's data, move"
+        f" {data_dir / DATABASE} and the files in {data_dir / 'member/wal'} away. To use etcd's, restore its"
+        " snapshot into an empty directory",
     )

@@ -35,14 +35,15 @@ from kvnode.storage.keyspace import (
     REMOVED_PREFIX,
     prefix_end,
 )
+from kvnode.storage.layout import is_own_link
 from kvnode.storage.seal import FIRST_REVISION, seal_record
 from kvnode.storage.snapshots import SnapshotSource
 from kvnode.storage.wal import segment_files
 
 __all__ = ["RestoreResult", "RestoreTargetError", "restore"]
 
-#: What mkfs creates at the root of a volume, and what a member leaves that has refused to start.
-_HARMLESS: Final = frozenset({"lost+found", "lock", "fixtures"})
+#: What mkfs creates at the root of a volume, and what a member leaves besides its data.
+_HARMLESS: Final = frozenset({"lost+found", "lock", "fixtures", "crash-report"})
 
 
 class RestoreTargetError(StorageError):
@@ -205,7 +206,11 @@ def _refuse_used(target: Path, wal_dir: Path | None) -> None:
     if target.is_dir():
         for path in sorted(target.iterdir()):
             holds_wal_dir = wal_dir is not None and Path(realpath(wal_dir)).is_relative_to(realpath(path))
-            if path.name not in _HARMLESS and not holds_wal_dir:
+            if (
+                path.name not in _HARMLESS
+                and not holds_wal_dir
+                and not (is_own_link(path) and not path.exists())
+            ):
                 raise RestoreTargetError(str(target), f"is not empty: it holds {path.name!r}")
     elif target.exists():
         raise RestoreTargetError(str(target), "is not a directory")

@@ -14,12 +14,10 @@ __all__ = ["import_etcd_data"]
 
 def import_etcd_data(config: NodeConfig) -> None:
     """Take the restore in the folder ``member``, if it has one on which etcd has never run."""
-    if not any(os.path.exists(config.data_dir / name) for name in ("member", "member-expected")):
+    if not os.path.exists(config.data_dir / "member"):
         return
-    from kvnode.storage.data_dir import has_etcd_data  # slow, and --help doesn't need them
-    from kvnode.storage.member_folder import check_member_folder
+    from kvnode.storage.member_folder import has_etcd_data  # slow, and --help doesn't need it
 
-    check_member_folder(config.data_dir)
     if not has_etcd_data(config.data_dir):
         return
     from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored  # slow, and rarely needed

@@ -22,8 +22,10 @@ def data_dir_of(line: CommandLine) -> Path:
 
 def has_data(line: CommandLine) -> bool:
     """Whether the member has started before, or was restored."""
+    from kvnode.storage.layout import IDENTITY, place  # slow, and --help doesn't need it
+
     try:
-        return (data_dir_of(line) / "identity.json").exists()
+        return place(data_dir_of(line), IDENTITY).exists()
     except OSError:
         return False  # opening the directory reports the cause
 

@@ -109,17 +109,16 @@ async def start_member(config: NodeConfig, memory: MemoryBudget) -> Member:
     """Open the data, form or join the cluster, and take part in it."""
     # Imported only now, so that the member's port is open sooner.
     from kvnode.server.member import Member
-    from kvnode.storage.member_folder import database_warnings, make_member_folder
+    from kvnode.storage.member_folder import backup_warnings, make_member_folder
     from kvnode.transport.peers import TcpNetwork
 
     logger.info("clients may use %d of %d MiB of memory", memory.total_bytes >> 20, memory.plan.limit >> 20)
-    is_new = not os.path.exists(config.data_dir / "identity.json")
     member = await Member.start(config, TcpNetwork(config), memory)
     try:
-        make_member_folder(config.data_dir, is_new=is_new)
+        make_member_folder(config.data_dir)
     except OSError as error:  # A member with a full disk must still start.
         logger.warning("cannot create the folder member, by which scripts recognize a restart: %s", error)
-    for warning in database_warnings(config.data_dir):
+    for warning in backup_warnings(config.data_dir, replaces_etcd=config.replaces_etcd):
         logger.warning("%s", warning)
     return member
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.storage.errors import error_for
+from kvnode.storage.layout import states
 
 __all__ = ["CRASH_REPORT", "check_after_crash", "report_crashes"]
 
@@ -39,7 +40,7 @@ def check_after_crash(data_dir: Path) -> None:
         log.error("the last run of this member crashed", extra={"report": report})
     if "Bus error" not in report:
         return
-    for table in sorted(data_dir.glob("state-*/*.ldb")):
+    for table in sorted(table for state in states(data_dir) for table in state.glob("*.ldb")):
         try:
             with table.open("rb", buffering=0) as opened:
                 while opened.read(_READ_BYTES):

@@ -1,15 +1,18 @@
 """The data directory, which gives a process its identity as a member.
 
-Layout::
+At its top::
 
     lock                 held by flock while a process uses the directory
-    identity.json        cluster and member ID; written last, so its presence means that all is complete
-    removed              tombstone: the cluster removed this member
     restoring            a restore has begun, and not ended
-    founded              when this member was created, or the last --force-new-cluster-time that it obeyed
-    new-cluster          the cluster was founded or restored with version 0.4.0 or later
     crash-report         empty unless the last run died of a signal; see ``crashes``
     member/              for scripts that were written for etcd; see ``member_folder``
+
+The data, where ``layout`` places them::
+
+    identity.json        cluster and member ID; written last, so its presence means that all is complete
+    removed              tombstone: the cluster removed this member
+    founded              when this member was created, or the last --force-new-cluster-time that it obeyed
+    new-cluster          the cluster was founded or restored with version 0.4.0 or later
     log/                 a write-ahead log: the Raft log, and the name of its state generation
     state-<generation>/  LevelDB: the state; ``values`` in it has links to the log's files with large values
 
@@ -30,12 +33,12 @@ import zlib
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from glob import glob
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import SnapshotMetadata
+from kvnode.storage import layout
 from kvnode.storage.crashes import CRASH_REPORT, check_after_crash, report_crashes
 from kvnode.storage.directories import (
     TEMPORARY_SUFFIX,
@@ -47,6 +50,7 @@ from kvnode.storage.directories import (
 from kvnode.storage.engine import Engine, LogEngine
 from kvnode.storage.errors import DAMAGE_ERRORS, StorageCorruptError, StorageError
 from kvnode.storage.keyspace import LOG_FORMAT
+from kvnode.storage.layout import FOUNDED, IDENTITY, LOG, NEW_CLUSTER, REMOVED, STATE_PREFIX
 from kvnode.storage.log_owner import (
     LogOwner,
     check_position,
@@ -57,13 +61,13 @@ from kvnode.storage.log_owner import (
     tie,
 )
 from kvnode.storage.log_store import LogStore
+from kvnode.storage.member_folder import DATABASE, IMPORT_NOTE, has_etcd_data, has_own_folder
 from kvnode.storage.seal import FIRST_REVISION, read_seal
 from kvnode.storage.wal import segment_files
 from kvnode.storage.wal_note import NOTE
 from kvnode.system import lock_file
 
 __all__ = [
-    "PLACEHOLDER",
     "DataDirectory",
     "DataDirectoryDamagedError",
     "DataDirectoryError",
@@ -74,9 +78,7 @@ __all__ = [
     "EngineFactory",
     "Identity",
     "OpenData",
-    "has_etcd_data",
     "is_of_new_cluster",
-    "is_placeholder",
     "read_identity",
 ]
 
@@ -85,19 +87,10 @@ _FORMAT_VERSION: Final = 4
 #: Version 5 is version 4 in a cluster with a feature level above 0.  The state has the level itself.
 _LEVELED_VERSION: Final = 5
 _READABLE_VERSIONS: Final = (3, 4, 5)
-#: What ``member_folder`` puts into etcd's files.  It is shorter than any database or snapshot.
-PLACEHOLDER: Final = b"kvnode keeps its data beside the folder member. A copy of this folder is no backup.\n"
 _LOCK: Final = "lock"
-_FOUNDED: Final = "founded"
-_NEW_CLUSTER: Final = "new-cluster"
-_IDENTITY: Final = "identity.json"
-_REMOVED: Final = "removed"
 _RESTORING: Final = "restoring"
-_LOG: Final = "log"
-_STATE_PREFIX: Final = "state-"
-_STATE_PATTERN: Final = re.compile(r"state-([1-9][0-9]*)")
 #: With certificates that the member made for itself, and what mkfs creates at the root of a volume.
-_KNOWN_NAMES: Final = frozenset({_LOCK, _LOG, _REMOVED, _FOUNDED, CRASH_REPORT, "fixtures", "lost+found"})
+_KNOWN_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, "fixtures", "lost+found"})
 #: The files of a state database whose creation was interrupted.
 _UNFINISHED_STATE: Final = re.compile(
     r"LOCK|LOG(\.old)?|CURRENT|synced|hole\.tmp|MANIFEST-[0-9]+|[0-9]+\.(log|dbtmp)"
@@ -182,14 +175,21 @@ class DataDirectory:
     def __init__(self, path: str | Path, engines: EngineFactory, *, wal_dir: Path | None = None) -> None:
         self.path = Path(path)
         self._engines = engines
-        self._log_path = (self.path if wal_dir is None else wal_dir) / _LOG
+        self._wal_dir = wal_dir
+        self._is_home_locked = False
         #: The log's database and its owner, once they are open.
         self._log_engine: LogEngine | None = None
         self._owner: LogOwner | None = None
         with ExitStack() as held:
             held.callback(os.close, _lock(self.path, _LOCK, os.O_RDWR | os.O_CREAT))
             # Two data directories may name the same log.
-            held.callback(os.close, _lock(self._log_path.parent, ".", os.O_RDONLY))
+            held.callback(os.close, _lock(wal_dir or self.path, ".", os.O_RDONLY))
+            try:
+                self._gather(held)
+            except OSError as error:
+                raise DataDirectoryError(
+                    str(error.filename or path), f"can't be used: {error.strerror}"
+                ) from error
             self._held = held.pop_all()
 
     def __enter__(self) -> "DataDirectory":
@@ -207,6 +207,35 @@ class DataDirectory:
         check_after_crash(self.path)
         report_crashes(self.path, self._held)
 
+    # Places.
+
+    def use_member_folder(self) -> None:
+        """Keep the data in the folder ``member`` from now on.  No database may be open."""
+        layout.make_home(self.path)
+        self._gather(self._held)
+
+    def _gather(self, held: ExitStack) -> None:
+        home = layout.home_of(self.path)
+        if home != self.path and not self._is_home_locked:
+            # Two containers may share only the folder `member`.
+            held.callback(os.close, _lock(home, ".", os.O_RDONLY))
+            self._is_home_locked = True
+            self._refuse_two_stores(home)
+        layout.gather(self.path)
+
+    def _place(self, name: str) -> Path:
+        return layout.place(self.path, name)
+
+    @property
+    def _log_path(self) -> Path:
+        if self._wal_dir is None or os.path.realpath(self._wal_dir) == os.path.realpath(self.path):
+            return self._place(LOG)
+        return self._wal_dir / LOG
+
+    def _write(self, name: str, content: bytes) -> None:
+        write_file(self._place(name), content)
+        layout.link(self.path)
+
     # Checks.
 
     def identity(self) -> Identity | None:
@@ -214,11 +243,14 @@ class DataDirectory:
 
         Raises:
             DataDirectoryDamagedError: The file is there but can't be read.
-            DataDirectoryForeignError: There is no identity, but the data of etcd.
+            DataDirectoryForeignError: The folder ``member`` has the data of etcd, or has come without ours.
         """
         identity = read_identity(self.path)
         if identity is None:
             self._refuse_etcd_data()
+            self._refuse_folder_without_data()
+        else:
+            self._refuse_copied_database()
         return identity
 
     def other_files(self) -> list[Path]:
@@ -226,8 +258,7 @@ class DataDirectory:
         return [
             path
             for path in sorted(self.path.iterdir())
-            if path.name.removesuffix(TEMPORARY_SUFFIX) not in (*_KNOWN_NAMES, _NEW_CLUSTER, _IDENTITY)
-            and not _STATE_PATTERN.fullmatch(path.name)
+            if path.name not in _KNOWN_NAMES and not layout.is_data(path.name.removesuffix(TEMPORARY_SUFFIX))
         ]
 
     def check(self) -> Identity | None:
@@ -244,7 +275,7 @@ class DataDirectory:
                 str(self.path), "a restore into it was interrupted; delete it, and restore again"
             )
         identity = self.identity()
-        if (self.path / _REMOVED).exists():
+        if self._place(REMOVED).exists():
             whose = f"{identity}" if identity else "the member"
             raise DataDirectoryRemovedError(str(self.path), f"{whose} was removed from its cluster")
         if identity is None:
@@ -260,8 +291,8 @@ class DataDirectory:
     def mark_removed(self) -> None:
         """Mark the directory as that of a removed member, so that no process uses it again."""
         # `kubeadm reset` empties it while the member still runs, and the next `kubeadm join` needs it empty.
-        if (self.path / _IDENTITY).exists():
-            write_file(self.path / _REMOVED, b"removed from the cluster\n")
+        if self._place(IDENTITY).exists():
+            self._write(REMOVED, b"removed from the cluster\n")
 
     def begin_restore(self) -> None:
         """Keep members out until ``end_restore``.  They take half a restore for a failed first start."""
@@ -280,6 +311,7 @@ class DataDirectory:
         fill_state: Callable[[Engine], None],
         *,
         is_new_cluster: bool = True,
+        in_member_folder: bool = False,
     ) -> OpenData:
         """Create and sync the databases of a new member, and write its identity last.
 
@@ -291,6 +323,7 @@ class DataDirectory:
             start: See ``LogStore.create``.
             fill_state: Writes the first state; need not sync.
             is_new_cluster: False if the member joins a cluster that a version before 0.4.0 has founded.
+            in_member_folder: See ``use_member_folder``.
 
         Raises:
             DataDirectoryForeignError: There is an identity already, or the data of etcd.
@@ -299,8 +332,10 @@ class DataDirectory:
         if (existing := self.identity()) is not None:
             raise DataDirectoryForeignError(str(self.path), f"already holds {existing}")
         self._refuse_used_databases()
-        (self.path / _NEW_CLUSTER).unlink(missing_ok=True)
+        self._place(NEW_CLUSTER).unlink(missing_ok=True)
         self.delete_databases()
+        if in_member_folder:
+            self.use_member_folder()
         owner = LogOwner.new(identity.cluster_id, identity.member_id)
         generation = "1"
         state_path, log_path = self.state_path(generation), self._log_path
@@ -315,9 +350,9 @@ class DataDirectory:
                 sync_directory(log_path)
                 sync_directory(log_path.parent)
                 if is_new_cluster:
-                    write_file(self.path / _NEW_CLUSTER, b"0.4.0 or later\n")
+                    self._write(NEW_CLUSTER, b"0.4.0 or later\n")
                 self.record_founded(int(time.time()))
-                write_file(self.path / _IDENTITY, _encode_identity(identity))
+                self._write(IDENTITY, _encode_identity(identity))
             except BaseException:
                 state.close()
                 raise
@@ -337,7 +372,7 @@ class DataDirectory:
         """
         log_path, identity = self._log_path, self.check()
         if identity is None:
-            raise DataDirectoryLostError(str(self.path / _IDENTITY), "is missing")
+            raise DataDirectoryLostError(str(self._place(IDENTITY)), "is missing")
         self._fetch_log()
         log_engine = self._engines.log(log_path, create=False)
         try:
@@ -359,15 +394,15 @@ class DataDirectory:
         return OpenData(log, log_engine, state, generation)
 
     def state_path(self, generation: str) -> Path:
-        return self.path / f"{_STATE_PREFIX}{generation}"
+        return self._place(f"{STATE_PREFIX}{generation}")
 
     def last_founded_s(self) -> int:
         """Return when this member was created, or last asked to continue alone; 0 for data of 0.1.0."""
-        file = self.path / _FOUNDED
+        file = self._place(FOUNDED)
         return int(file.read_text()) if file.exists() else 0
 
     def record_founded(self, time_s: int) -> None:
-        write_file(self.path / _FOUNDED, b"%d\n" % time_s)
+        self._write(FOUNDED, b"%d\n" % time_s)
 
     def stage_state(self) -> tuple[str, Engine]:
         """Return a new, empty generation to receive a snapshot into.
@@ -376,7 +411,9 @@ class DataDirectory:
         """
         generation = str(max((int(name) for name in self._generations()), default=0) + 1)
         path = self.state_path(generation)
-        return generation, self._engines.state(path, create=True, log=self._log_engine)
+        engine = self._engines.state(path, create=True, log=self._log_engine)
+        layout.link(self.path)
+        return generation, engine
 
     def sync_state(self, generation: str, engine: Engine) -> None:
         """Sync a new generation, including its directory entries."""
@@ -386,11 +423,12 @@ class DataDirectory:
             tie(self._owner, path)
         if is_directory(path):  # an engine in memory has none
             sync_directory(path)
-        sync_directory(self.path)
+        sync_directory(path.parent)
 
     def delete_generation(self, generation: str) -> None:
         """Delete a generation whose engine is closed, such as one whose snapshot was refused."""
         shutil.rmtree(self.state_path(generation), ignore_errors=True)
+        layout.link(self.path)
 
     def delete_other_generations(self, generation: str) -> None:
         for other in self._generations():
@@ -403,25 +441,55 @@ class DataDirectory:
 
     def _write_format_version(self, version: int = _FORMAT_VERSION) -> None:
         """Raise the format version, because earlier programs would misread what this one writes."""
-        file = self.path / _IDENTITY
+        file = self._place(IDENTITY)
         identity = read_identity(self.path)
         if identity is not None and json.loads(file.read_bytes())["format_version"] < version:
             write_file(file, _encode_identity(identity, version))
 
     def delete_databases(self) -> None:
         """Delete the databases of an interrupted first start or restore, and no file beside them."""
-        for log_path in (self._log_path, self.path / _LOG):
+        for log_path in (self._log_path, self._place(LOG)):
             for segment in segment_files(log_path):
                 (log_path / NOTE).unlink(missing_ok=True)
                 segment.unlink()
                 sync_directory(log_path)
-        for generation in self._generations():
-            shutil.rmtree(self.state_path(generation))
-        sync_directory(self.path)
+        for path in layout.states(self.path):
+            shutil.rmtree(path)
+            sync_directory(path.parent)
 
     def _generations(self) -> list[str]:
-        found = (_STATE_PATTERN.fullmatch(name) for name in os.listdir(self.path))
-        return [match.group(1) for match in found if match is not None]
+        return [path.name.removeprefix(STATE_PREFIX) for path in layout.states(self.path)]
+
+    def _refuse_two_stores(self, home: Path) -> None:
+        beside, inside = layout.states_in(self.path), layout.states_in(home)
+        if not beside or not inside:
+            return
+        # A generation that was still being received has no owner, and neither has one of 0.1.0.
+        here, there = (set(map(owner_of_state, paths)) - {None} for paths in (beside, inside))
+        if there and here != there and (here or self._place(LOG).parent != home):
+            raise DataDirectoryForeignError(
+                str(self.path),
+                "holds a member's data, and other data in the folder member. Earlier versions had no such"
+                " folder, so a script may have taken the directory for an empty volume. To go on with the"
+                " first, move that folder away, and start once without the script. To use the folder, move"
+                " everything else away",
+            )
+
+    def _refuse_folder_without_data(self) -> None:
+        if has_own_folder(self.path) and layout.home_of(self.path) == self.path and not self._generations():
+            raise DataDirectoryForeignError(
+                str(self.path / "member"),
+                "belongs to a member whose data are not here. Move or copy its whole data directory."
+                " To start without those data, delete this folder",
+            )
+
+    def _refuse_copied_database(self) -> None:
+        if has_own_folder(self.path) and has_etcd_data(self.path) and not (self.path / IMPORT_NOTE).exists():
+            raise DataDirectoryForeignError(
+                str(self.path / DATABASE),
+                "is not this member's database. To use it, restore it into an empty directory with"
+                " `kvctl snapshot restore`. To go on with the member's data, move this file away",
+            )
 
     def _refuse_etcd_data(self) -> None:
         if has_etcd_data(self.path):
@@ -450,7 +518,7 @@ class DataDirectory:
             if mismatch := mismatch_of(log, state, identity.cluster_id):
                 raise self._foreign_log(identity, mismatch)
             if read_seal(state).index <= GENESIS_INDEX and is_used(log) and self._log_left_inside():
-                raise self._foreign_log(identity, f"that data is new, and its log is {self.path / _LOG}")
+                raise self._foreign_log(identity, f"that data is new, and its log is {self._place(LOG)}")
             check_position(log, state, self._log_path)
         owner = owner or LogOwner.new(identity.cluster_id, identity.member_id)
         tie(owner, path, log_engine)
@@ -464,15 +532,16 @@ class DataDirectory:
 
     def _log_left_inside(self) -> list[Path]:
         """Return the segments of a log in the data directory, if the log should be elsewhere."""
-        inside = self.path / _LOG
+        inside = self._place(LOG)
         return [] if os.path.realpath(inside) == os.path.realpath(self._log_path) else segment_files(inside)
 
     def _fetch_log(self) -> None:
         """Move the log of a directory that was restored without ``wal_dir`` there."""
+        layout.follow_moved_link(self.path, self._log_path)
         segments = self._log_left_inside()
         if not segments or segment_files(self._log_path):
             return
-        inside = self.path / _LOG
+        inside = self._place(LOG)
         # A used log may be an outdated copy of one that is lost, and may lack votes and entries.
         if len(segments) > 1 or self._is_log_used(inside):
             raise DataDirectoryError(
@@ -490,11 +559,11 @@ class DataDirectory:
         """Refuse whatever is more than the leftovers of an interrupted first start."""
         if self._log_path.exists() and not is_directory(self._log_path):
             raise DataDirectoryError(str(self._log_path), "is a file, but the Raft log needs this name")
-        missing = str(self.path / _IDENTITY)
-        for log_path in (self._log_path, self.path / _LOG):
+        missing = str(self._place(IDENTITY))
+        for log_path in (self._log_path, self._place(LOG)):
             if segment_files(log_path) and self._is_log_used(log_path):
                 raise DataDirectoryDamagedError(missing, f"is missing, but there is a log in {log_path}")
-        for path in map(self.state_path, self._generations()):
+        for path in layout.states(self.path):
             if self._is_state_used(path):
                 raise DataDirectoryDamagedError(missing, f"is missing, but there is data in {path}")
 
@@ -511,24 +580,9 @@ class DataDirectory:
         return seal.index > GENESIS_INDEX or seal.revision > FIRST_REVISION
 
 
-def has_etcd_data(path: Path) -> bool:
-    """Whether the folder ``member`` has files of etcd.  Ours has an identity, and placeholders."""
-    if os.path.exists(path / "member" / _IDENTITY):
-        return os.path.exists(database := path / "member/snap/db") and not is_placeholder(database)
-    return os.path.exists(path / "member/snap") or bool(glob("member/wal/*.wal", root_dir=path))
-
-
-def is_placeholder(file: Path) -> bool:
-    """Whether a file with one of etcd's names is ours.  Only its size counts, so damage stops no member."""
-    try:
-        return file.stat().st_size <= len(PLACEHOLDER)
-    except OSError:
-        return False
-
-
 def is_of_new_cluster(path: Path) -> bool:
     """Whether the cluster of a directory was founded or restored with version 0.4.0 or later."""
-    return os.path.exists(path / _NEW_CLUSTER)
+    return os.path.exists(layout.place(path, NEW_CLUSTER))
 
 
 def read_identity(path: Path) -> Identity | None:
@@ -538,9 +592,9 @@ def read_identity(path: Path) -> Identity | None:
         DataDirectoryDamagedError: The file is damaged.
         DataDirectoryError: It can't be read for another reason.
     """
-    file = path / _IDENTITY
+    file = path / IDENTITY
     try:
-        text = file.read_bytes()
+        text = layout.place(path, IDENTITY).read_bytes()
     except FileNotFoundError:
         return None
     except OSError as error:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from kvnode.storage.data_dir import DataDirectoryLostError, EngineFactory, Identity, read_identity
 from kvnode.storage.engine import Engine
+from kvnode.storage.layout import LOG, STATE_PREFIX, place
 from kvnode.storage.leveldb_copy import copy_database
 from kvnode.storage.log_store import StoredLog
 
@@ -58,7 +59,7 @@ class Inspection:
         """
         for tries_left in range(_MAX_TRIES - 1, -1, -1):
             with self.log() as log:
-                path = self._path / f"state-{log.state_generation}"
+                path = place(self._path, f"{STATE_PREFIX}{log.state_generation}")
             # If a snapshot is installed meanwhile, another generation replaces this one.
             if path.is_dir() or not tries_left:
                 break
@@ -94,7 +95,9 @@ def inspect(
     if identity is None:
         raise DataDirectoryLostError(str(path), "is not a member's data directory")
     with tempfile.TemporaryDirectory(prefix="kvcluster-", dir=scratch) as directory:
-        yield Inspection(path, (wal_dir or path) / "log", Path(directory), engines, identity)
+        yield Inspection(
+            path, wal_dir / LOG if wal_dir else place(path, LOG), Path(directory), engines, identity
+        )
 
 
 def _check_there(path: Path) -> None:

@@ -21,7 +21,7 @@ from typing import Final
 
 import google_crc32c
 
-from kvnode.storage.directories import write_file
+from kvnode.storage.directories import replacing
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_index
 from kvnode.storage.leveldb_files import Ending, Manifest, RecordFile, logs_of, manifest_of
@@ -116,6 +116,7 @@ def _cut(file: Path, end: int, *, is_unsynced: bool) -> None:
         if not is_unsynced:
             delete_index(file.parent)
             opened.seek(end)
-            write_file(file.with_name(f"cut-at-{end}-{file.stem}"), opened.read())
+            with replacing(file.with_name(f"cut-at-{end}-{file.stem}")) as copy:
+                copy.write(opened.read())
         opened.truncate(end)
         os.fsync(opened.fileno())

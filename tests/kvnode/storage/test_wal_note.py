@@ -190,8 +190,8 @@ def test_the_leader_repairs_a_member_that_has_dropped_an_acknowledged_write(tmp_
         member.kill()
         # A power failure sets the state and the note back, and the disk loses the log's end.
         for state in earlier.glob("state-*"):
-            shutil.rmtree(member.data_dir / state.name)
-            state.rename(member.data_dir / state.name)
+            shutil.rmtree(target := (member.data_dir / state.name).resolve())
+            state.rename(target)
         shutil.copy(earlier / "log" / NOTE, log)
         overwrite(log, segment_files(log)[-1].read_bytes().index(b"precious"), bytes(4096))
         member.start()

@@ -322,7 +322,7 @@ async def test_a_restore_in_place_saves_every_write_and_can_be_undone(site: Site
     assert site.step(Phase.PREPARING, revision=point) == result
     assert prove(Archive(open_store(result["archive"]), site.key)).restored_revision == point + 3
     assert "not on this volume" in site.step(Phase.SWAPPING, {"clusterID": "c0ffee"})["error"]
-    shutil.rmtree(site.member.data_dir / "log")  # as if a swap had been killed
+    shutil.rmtree((site.member.data_dir / "log").resolve())  # as if a swap had been killed
     for _ in range(2):
         assert "error" not in site.step(Phase.SWAPPING, result)
     async with site.serving() as client, site.archiving(client) as report:

@@ -30,7 +30,7 @@ RESTORE = (
 HAS_LOG = "test -d $DATA/member/snap -a -s $DATA/member/wal/*.wal"
 HAS_DATA = f"{HAS_LOG} -a -f $DATA/member/snap/db -a -s $DATA/member/snap/db"
 #: Makes a data directory look like one of 0.4.0.
-AS_OF_040 = "rm -r $DATA/member $DATA/member-expected"
+AS_OF_040 = "find $DATA -type l -delete; mv $DATA/member/snap/kvnode/* $DATA; rm -r $DATA/member"
 ENTRYPOINT = Path(__file__).parents[3] / "node/image/entrypoint.sh"
 
 
@@ -84,7 +84,12 @@ def test_scripts_seed_restart_and_swap_a_member(site):
     sh(f"{HAS_LOG}; etcdctl snapshot save s.db")
     seed = f"{HAS_DATA} || {{ rm -rf $DATA; {RESTORE} --data-dir $DATA; }}"
     swap = f"{RESTORE}; mv $DATA/member old; mv m1.etcd/member $DATA; rm -r m1.etcd"
-    for script, value in (f"rm -r $DATA; {seed}", "saved"), (seed, "later"), (swap, "saved"), (seed, "later"):
+    for script, value in (
+        (f"rm -r $DATA/member; {RESTORE} --data-dir $DATA", "saved"),
+        (seed, "later"),
+        (swap, "saved"),
+        (seed, "later"),
+    ):
         cluster.stop()
         assert sh(script) == ""
         cluster.start()
@@ -124,32 +129,22 @@ def test_etcds_tool_reads_our_snapshot_alike(single, kvctl, etcd, tmp_path, caps
         assert capsys.readouterr().out == theirs
 
 
-def test_a_member_folder_without_its_data_is_refused(single, tmp_path):
-    cluster = ClusterProcesses(tmp_path)
-    cluster[0].data_dir.mkdir(parents=True)
-    subprocess.check_call(["cp", "-r", single[0].data_dir / "member", cluster[0].data_dir])
-    with pytest.raises(RuntimeError, match="whose data are not here"), cluster:
-        pass
-
-
-@pytest.mark.parametrize(
-    ("script", "error", "advice"),
-    [
-        ("rm -r member", "was deleted", "mkdir member"),
-        ("seq 100 > member/snap/db", "is not this", "rm -r member/*"),
-    ],
-)
-def test_a_change_of_the_folder_that_means_the_data_is_refused(tmp_path, script, error, advice):
-    with ClusterProcesses(tmp_path) as cluster:
-        member = cluster[0]
-        call_kvctl(cluster.endpoints, *PATIENT, "put", "k", "kept")
+def test_the_folder_member_is_copied_put_back_and_deleted(site):
+    cluster, kv, sh = site
+    large = "saved" * 1000
+    kv.put("k", large)
+    sh("cp -r $DATA/member running")
+    for script, values in (
+        ("tar -cSf stopped.tar -C $DATA member; rm -r $DATA/member; mv running $DATA/member", [large]),
+        ("rm -r $DATA/*; tar -xf stopped.tar -C $DATA", [large]),
+        ("rm -r $DATA/member", []),
+    ):
         cluster.stop()
-        subprocess.check_call(["sh", "-c", script], cwd=member.data_dir)
-        member.start()
-        assert (member.wait_exit(), error in member.log_text) == (11, True)
-        subprocess.check_call(["sh", "-c", advice], cwd=member.data_dir)
+        sh(script)
         cluster.start()
-        assert "kept" in call_kvctl(cluster.endpoints, *PATIENT, "get", "k").text
+        wait_until(lambda: kv.put("ready", ""), ignoring=KvClientError)
+        assert [record.text for record in kv.get_prefix("k")] == values
+        kv.put("k", "later")
 
 
 @pytest.mark.parametrize("site", ["ours"], indirect=True)
@@ -162,7 +157,7 @@ def test_a_seed_script_does_not_replace_older_data(site):
     sh(f"rm -r $DATA/member; {RESTORE}; mv m1.etcd/member $DATA")
     cluster[0].start()
     assert (cluster[0].wait_exit(), "for an empty volume" in cluster[0].log_text) == (11, True)
-    sh("rm -r $DATA/member/*")
+    sh("rm -r $DATA/member")
     cluster.start()
     assert wait_until(lambda: kv.get("k"), ignoring=Exception).text == "later"
     sh(f"{HAS_LOG}; echo damage > $DATA/member/snap/db")

@@ -94,7 +94,13 @@ def _create(data: DataDirectory, identity: Identity, new_member: NewMember) -> O
     founders = new_member.founders
     if founders is None:
         log.info("joining cluster %x as member %x", identity.cluster_id, identity.member_id)
-        return data.create(identity, None, lambda engine: None, is_new_cluster=new_member.is_new_cluster)
+        return data.create(
+            identity,
+            None,
+            lambda engine: None,
+            is_new_cluster=new_member.is_new_cluster,
+            in_member_folder=True,
+        )
     records = [
         MemberRecord(MemberId(member_id), name, tuple(sorted(urls)), (), False)
         for name, (member_id, urls) in founders.items()
@@ -106,7 +112,7 @@ def _create(data: DataDirectory, identity: Identity, new_member: NewMember) -> O
         if write_genesis(engine, identity.cluster_id, records) != start:
             raise RuntimeError("the first state and the first log entry disagree")
 
-    return data.create(identity, start, fill)
+    return data.create(identity, start, fill, in_member_folder=True)
 
 
 async def read_state(

@@ -22,6 +22,7 @@ from kvnode.server.jobs import Jobs
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk_stalls import StallDetector
 from kvnode.status import KvError
+from kvnode.storage.layout import home_of, states
 
 __all__ = ["RESERVE_BYTES", "Disk", "free_and_reserve_bytes"]
 
@@ -65,6 +66,8 @@ class Disk:
         self._loop = asyncio.get_running_loop()
         self._threads = (consensus.log_thread, state.thread)
         self._stalls = StallDetector(config.disk_stall_timeout_s, 2 * config.heartbeat_interval_ms / 1000.0)
+        home = home_of(config.data_dir)
+        self._volumes = {home, config.wal_dir or home}
         self._alarm_due_s = 0.0
         #: The revision to which the state was compacted when it was last rewritten to free space.
         self._rewritten_revision = 0
@@ -132,12 +135,10 @@ class Disk:
         One of them will soon be deleted.  The alarm would stop all writes to the cluster, and this member
         could not clear it while it is behind.
         """
-        return len(list(self._config.data_dir.glob("state-*"))) > 1
+        return len(states(self._config.data_dir)) > 1
 
     def _measure_room(self) -> list[tuple[int, int]]:
-        config = self._config
-        paths = {config.data_dir, config.wal_dir or config.data_dir}
-        return [free_and_reserve_bytes(path, config) for path in paths]
+        return [free_and_reserve_bytes(path, self._config) for path in self._volumes]
 
     def _check_room(self, rooms: list[tuple[int, int]], has_second_state: bool) -> None:
         free, reserve = min(rooms, key=lambda room: room[0] - room[1])

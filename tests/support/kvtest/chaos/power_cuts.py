@@ -24,6 +24,7 @@ from kvclient import KvClientError
 from kvclient.aio import Client
 from kvclient.keys import everything, prefix
 from kvclient.txn import op_delete, op_put
+from kvnode.storage.data_dir import read_identity
 from kvtest import forks
 from kvtest.chaos.disks import KINDS, TOOLS, Disk, cut_power
 from kvtest.chaos.network import missing_tools, start_inside
@@ -96,9 +97,7 @@ class Hunt:
     async def _first_start(self) -> None:
         self._acknowledged.clear()
         self._start()
-        await self._soon_after(
-            lambda: any((member.data_dir / "state-1").exists() for member in self._members)
-        )
+        await self._soon_after(lambda: any((member.data_dir / "member").exists() for member in self._members))
         self._cut("a first start", self._members)
 
     async def _restore(self) -> None:
@@ -106,9 +105,7 @@ class Hunt:
         process = self._begin_restore(victim)
         await self._soon_after((victim.data_dir / "restoring").exists, process, 0.1)
         self._cut("a restore", [victim], process)
-        is_complete = (victim.data_dir / "identity.json").exists() and not (
-            victim.data_dir / "restoring"
-        ).exists()
+        is_complete = read_identity(victim.data_dir) and not (victim.data_dir / "restoring").exists()
         if process.returncode and not is_complete:
             shutil.rmtree(victim.data_dir, ignore_errors=True)  # as a member would advise
         for member in self._members:

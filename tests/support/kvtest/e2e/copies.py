@@ -28,9 +28,10 @@ def copy_volume(original: Cluster, claim: JsonObject) -> list[JsonObject]:
     # A paused member would cause an election. So copy while it runs, and again if a file has disappeared.
     for tries_left in reversed(range(10)):
         try:
-            shutil.copytree(source, target, ignore=shutil.ignore_patterns("log"))
+            shutil.copytree(source, target, symlinks=True, ignore=shutil.ignore_patterns("log"))
             # The log comes last, because it must have all entries that the state has.
-            shutil.copytree(source / "data" / "log", target / "data" / "log")
+            log = (source / "data/log").resolve()
+            shutil.copytree(log, target / log.relative_to(source.resolve()))
             break
         except shutil.Error:
             shutil.rmtree(target)

@@ -1,0 +1,146 @@
+"""What people, their tools and earlier versions do to a directory that has its data in ``member``."""
+
+import errno
+import itertools
+import os
+import subprocess
+from contextlib import closing
+
+import pytest
+from kvnode.raft.storage import genesis
+from kvnode.storage import layout
+from kvnode.storage.data_dir import (
+    DataDirectory,
+    DataDirectoryForeignError,
+    DataDirectoryLockedError,
+    Identity,
+)
+from kvnode.storage.engines import DiskEngines
+from kvnode.storage.inspection import inspect
+from kvnode.storage.layout import HOME
+from kvnode.storage.member_folder import backup_warnings, make_member_folder
+from kvnode.storage.seal import seal_record
+
+NAMES = ["founded", "identity.json", "log", "new-cluster", "state-1"]
+
+
+def make(path, *, is_inside=True):
+    start = genesis([1])
+
+    def fill(engine):
+        batch = engine.batch()
+        batch.put(b"key", b"kept")
+        batch.put(*seal_record(1, start.index, start.term, 1, 0))
+        engine.write(batch)
+
+    with DataDirectory(path, DiskEngines()) as data:
+        data.create(Identity(cluster_id=1, member_id=1), start, fill, in_member_folder=is_inside).close()
+    make_member_folder(path)
+    return path
+
+
+def read(path, wal_dir=None):
+    with DataDirectory(path, DiskEngines(), wal_dir=wal_dir) as data, closing(data.open()) as opened:
+        return opened.state_engine.get(b"key")
+
+
+def links(path):
+    return sorted(each.name for each in path.iterdir() if each.is_symlink())
+
+
+def sh(script, folder):
+    subprocess.check_call(["sh", "-ec", script], cwd=folder)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "cp -a a b",
+        "cp -rL a b",
+        "mkdir b; cp -r a/member b",
+        "mkdir -p b/member; cp -r a/member/snap a/member/wal b/member",
+        "mv a b; cp b/identity.json new; mv new b/identity.json",
+        f"mv a b; rm b/state-1; mv b/{HOME}/state-1 b",
+    ],
+)
+def test_a_copy_has_the_data_and_gets_its_links(tmp_path, script):
+    make(tmp_path / "a")
+    sh(f"{script}; rm -rf a", tmp_path)
+    with inspect(tmp_path / "b", DiskEngines()) as found, found.state() as state:
+        assert state.get(b"key") == b"kept"
+    assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", NAMES)
+
+
+def test_a_folder_for_log_files_does_not_hide_the_log(tmp_path):
+    sh("rm log; mkdir log; touch log/etcd.log", make(tmp_path))
+    assert read(tmp_path) == b"kept"
+
+
+def test_a_file_system_without_links_works(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EOPNOTSUPP, "no links")
+
+    monkeypatch.setattr(os, "symlink", refuse)
+    assert (read(make(tmp_path)), links(tmp_path)) == (b"kept", [])
+
+
+def test_each_generation_has_a_link_for_as_long_as_it_exists(tmp_path):
+    with DataDirectory(make(tmp_path), DiskEngines()) as data, closing(data.open()):
+        generation, engine = data.stage_state()
+        with closing(engine):
+            data.sync_state(generation, engine)
+        assert links(tmp_path) == [*NAMES, "state-2"]
+        data.delete_generation(generation)
+    assert links(tmp_path) == sorted(os.listdir(tmp_path / HOME)) == NAMES
+
+
+def test_the_log_follows_its_link_to_a_wal_dir_and_comes_back(tmp_path):
+    data = make(tmp_path / "a")
+    sh("mkdir wal; mv a/log wal/log", tmp_path)
+    assert read(data, tmp_path / "wal") == b"kept"
+    sh("test ! -e a/log; mv wal/log a/log", tmp_path)
+    assert (read(data), links(data)) == (b"kept", NAMES)
+
+
+def test_older_data_survive_the_deletion_of_the_folder(tmp_path):
+    read(make(tmp_path, is_inside=False))
+    assert "no backup" in backup_warnings(tmp_path, replaces_etcd=True)[0]
+    sh("rm -r member", tmp_path)
+    assert (read(tmp_path), links(tmp_path)) == (b"kept", [])
+
+
+@pytest.mark.parametrize("syncs", range(0, 2 * len(NAMES), 2))
+def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch, syncs):
+    def crash(_):
+        if next(count) == syncs:
+            raise KeyboardInterrupt
+
+    count = itertools.count()
+    sh(f"mkdir {HOME}", make(tmp_path, is_inside=False))
+    monkeypatch.setattr(layout, "sync_directory", crash)
+    with pytest.raises(KeyboardInterrupt):
+        read(tmp_path)
+    assert (read(tmp_path), links(tmp_path)) == (b"kept", NAMES)
+    assert not backup_warnings(tmp_path, replaces_etcd=True)
+
+
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("mkdir b; cp -r old/member b", "whose data are not here"),
+        ("mv old b; rm -r b/member; mv new/member b", "other data in the folder"),
+        ("mv old b; rm -r b/member b/state-1/log-owner; mv new/member b", "other data in the folder"),
+        ("mv new b; seq 100 > b/member/snap/db", "not this member's database"),
+    ],
+)
+def test_a_doubtful_directory_is_refused(tmp_path, script, error):
+    make(tmp_path / "new"), make(tmp_path / "old", is_inside=False)
+    sh(script, tmp_path)
+    with pytest.raises(DataDirectoryForeignError, match=error):
+        read(tmp_path / "b")
+
+
+def test_two_directories_cannot_share_the_folder(tmp_path):
+    sh("mkdir b; ln -s ../a/member b", tmp_path)
+    with DataDirectory(make(tmp_path / "a"), DiskEngines()), pytest.raises(DataDirectoryLockedError):
+        read(tmp_path / "b")
