@@ -76,11 +76,13 @@ class Registration:
         while self._session is session:
             try:
                 if isinstance(failure, LeaseNotFoundError) or session.is_lost:
-                    self._note_loss(str(failure or "its lease was not renewed in time"))
+                    self._note_loss("its lease was not renewed in time")
                     session = self._session = await self._renewed(session)
                 failure = await first_of(session.lost(), self._guard_key(session, backoff))
             except KvClientError as error:
                 failure = without_frames(error)
+            if isinstance(failure, LeaseNotFoundError):
+                self._note_loss(str(failure))
             await asyncio.sleep(backoff.take_s())
 
     async def _renewed(self, former: Session) -> Session:

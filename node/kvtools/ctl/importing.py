@@ -20,7 +20,7 @@ from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.snapshot import progress
-from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, joined
+from kvtools.keyfiles.entries import YAML_START, BadFileError, Encoding, Entry, Format, Nulls, joined
 from kvtools.keyfiles.reading import SortedEntries, format_of, read_entries
 
 __all__ = ["import_"]
@@ -125,7 +125,7 @@ def import_(
         with Spool[Entry](scratch_dir) as spool:
             with progress(name) as report:
                 found = read_entries(
-                    _pieces(file, report),
+                    doubling.looking_at(_pieces(file, report)),
                     file_format or format_of(file),
                     ignores_metadata=ignore_metadata,
                     encoding=encoding,
@@ -164,7 +164,13 @@ class _Doubling:
         self._under = under
         self._folder = as_bytes(under).removeprefix(b"/").removesuffix(b"/") + b"/"
         self._first_names: list[bytes] = []
-        self._has_other_names = False
+        self._has_other_names = self._is_export = False
+
+    def looking_at(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+        for number, piece in enumerate(pieces):
+            # Without zeros, UTF-16 and UTF-32 match too.
+            self._is_export |= not number and YAML_START.strip().encode() in piece.replace(b"\0", b"")
+            yield piece
 
     def add(self, name: bytes) -> None:
         self._has_other_names |= not name.removeprefix(b"/").startswith(self._folder)
@@ -172,7 +178,7 @@ class _Doubling:
             self._first_names.append(name)
 
     def check(self, file_name: str, prefix: str) -> None:
-        """Refuse an export of this cluster.  Any other file may be meant so, and 0.4.0 imported it."""
+        """Refuse what is surely an export.  Any other file may be meant so, and 0.4.0 imported it."""
         doubled = as_text(joined(as_bytes(self._under), self._folder))
         if self._has_other_names or not self._first_names or prefix.startswith(doubled):
             return
@@ -181,7 +187,7 @@ class _Doubling:
             f" Replace --under with --prefix {self._under.removesuffix('/')}/, or export with --nested."
             f" If you mean it, add --prefix {doubled}"
         )
-        if session().run(self._are_in_use):
+        if self._is_export or session().run(self._are_in_use):
             raise CommandFailedError(f"{text}. Nothing was written", exit_code=_EXIT_INVALID_INPUT)
         click.echo(f"Warning: {text}", err=True)
 

@@ -185,6 +185,14 @@ def test_a_file_comes_back_and_no_prefix_doubles(kv, kvctl, tmp_path: Path, name
     assert kvctl("import", str(file), *under, f"--prefix={name}/{name}/").code == 0
 
 
+def test_an_export_does_not_double_its_prefix_in_an_empty_cluster(kv, kvctl, tmp_path: Path) -> None:
+    kv.put("moved/color", "blue")
+    kvctl("export", "moved/", file := str(tmp_path / "keys.yaml"))
+    kv.delete("moved/color")
+    assert "Nothing was written" in kvctl("import", file, "--under", "moved/", "--yes").error_text
+    assert not contents(kv, "moved")
+
+
 def test_a_file_of_ones_own_may_repeat_the_prefix(kv, kvctl, tmp_path: Path) -> None:
     (file := tmp_path / "own.yaml").write_text("twice/color: blue\n")
     kv.put("twice/other", "")
