@@ -27,9 +27,8 @@ def flood(stage: Stage, method: str, request: Callable[[int], bytes], clients: i
         uvloop.run(send())
     except LoadError as error:
         if "MemoryFull" not in str(error):
-            raise
-    finally:  # 0.3.0 refuses nothing, and is killed.
-        stage.notes.append(f"{next(numbers):,} requests")
+            raise RuntimeError(f"after {next(numbers):,} requests: {error}") from error
+    stage.notes.append(f"{next(numbers):,} requests")
     stage.note_refusal()
 
 

@@ -17,6 +17,7 @@ from kvnode.api.load.sizing import LEAST_US, MOST_US, Sizing, has_one_client
 from kvnode.api.load.usage import Meter
 from kvnode.api.load.window import Ticket, Window
 from kvnode.api.quotas.guard import QuotaGuard
+from kvnode.base.beat import on_beat
 
 if TYPE_CHECKING:
     from kvnode.server.member import Member
@@ -126,7 +127,7 @@ class Admission:
 
     def _begin_period(self, length_s: float) -> None:
         self._has_timer = True
-        self._loop.call_later(length_s, self.end_period)
+        self._loop.call_later(on_beat(length_s), self.end_period)
         self.own_writes = self.own_cost_us = 0
         self._revision = self._member.applier.store.current_revision
         self._changes_us = self._meter.changes_us

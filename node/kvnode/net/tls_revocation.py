@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from kvnode.net.poller import Poller
+from kvnode.base.poller import Poller
 from kvnode.net.tls_files import CertificateError, file_stamp, read_revoked
 from kvnode.net.tls_log import warn
 

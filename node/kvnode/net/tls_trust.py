@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Protocol
 
 from kvnode import pem
-from kvnode.net.poller import Poller
+from kvnode.base.poller import Poller
 from kvnode.net.tls_log import warn
 
 __all__ = ["TrustedCas"]

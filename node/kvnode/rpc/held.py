@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from kvnode.base.beat import on_beat
+from kvnode.base.poller import Poller
 from kvnode.rpc.sockets import address_text, discard_unsent, queued_bytes
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.memory_ledger import Ledger, Owner
@@ -149,6 +149,7 @@ class Share:
                 memory.accounts[kind].add(change_bytes)
                 if change_bytes > 0:
                     memory.grown_bytes += change_bytes
+                    memory.keep_checking()
                 elif kind != STREAMS:
                     self._released_bytes -= change_bytes
 
@@ -176,7 +177,7 @@ class HeldMemory:
         self._refusals = 0
         self._logged_s = -LOG_S
         self._unsettled: set[Share] = set()
-        self._timer: asyncio.TimerHandle | None = None
+        self._checks = Poller()
         budget.keep_sized(self._resize)
 
     def _resize(self) -> None:
@@ -184,6 +185,8 @@ class HeldMemory:
         self._slack_bytes = answers.reserve_bytes
         self._floors = (streams.limit_bytes // 2, requests.limit_bytes // 4, self._slack_bytes)
         self.open_bytes = streams.connection_bytes
+        if self.shares:
+            self.keep_checking()
 
     @property
     def held_bytes(self) -> int:
@@ -197,14 +200,12 @@ class HeldMemory:
         if share is None:
             is_tls = is_tls or transport.get_extra_info("ssl_object") is not None
             share = self.shares[key] = Share(self, key, transport, is_tls)
-            if self._timer is None:
-                self._plan_check()
+            self.keep_checking()
         return share
 
-    def _plan_check(self) -> None:
-        self._timer = None
-        if self.shares:
-            self._timer = asyncio.get_running_loop().call_later(on_beat(CHECK_S), self.check)
+    def keep_checking(self) -> None:
+        """Call ``check`` until all connections are idle."""
+        self._checks.start(CHECK_S, self.check)
 
     def measure_soon(self, share: Share) -> None:
         """Measure a socket again and again, for as long as it empties."""
@@ -220,9 +221,9 @@ class HeldMemory:
 
     def check(self) -> None:
         """Find the stalled connections, and close them if the budget has refused somebody."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._plan_check()
+        self._checks.stop()
+        if self.held_bytes or any(share.shed is None for share in self.shares.values()):
+            self.keep_checking()
         for share in list(self.shares.values()):
             share.refresh()
             share.check_progress()

@@ -78,6 +78,8 @@ class Twins:
         self._confirmed: dict[int, int] = {}
         self._callers: list[_Caller] = []
         self._twins: deque[int] = deque(maxlen=_MAX_TWINS)
+        #: Set while a caller may be a twin.
+        self._has_doubt = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(supervised("checking peers", self._recheck))
 
     def close(self) -> None:
@@ -99,6 +101,7 @@ class Twins:
                 return RefusedError(RefusedReason.WRONG_MEMBER, self._describe(caller))
             self._drop_twins(hello.from_id, listener)
         self._callers = [one for one in self._callers if not one.connection.is_closed] + [caller]
+        self._has_doubt.set()
         return None
 
     def _describe(self, twin: _Caller) -> str:
@@ -154,11 +157,14 @@ class Twins:
 
     async def _recheck(self) -> None:
         while True:
+            await self._has_doubt.wait()
             await asyncio.sleep(on_beat(RECHECK_S))
+            self._has_doubt.clear()
             for member_id in {one.hello.from_id for one in self._callers}:
                 hellos = [one.hello for one in self._callers_as(member_id)]
                 is_lone_old = [one.process_id for one in hellos] == [0] and not self._confirmed.get(member_id)
                 if not is_lone_old and not all(map(self._is_confirmed, hellos)):
+                    self._has_doubt.set()
                     self._drop_twins(member_id, await self._ask(hellos[0]))
 
     async def _ask(self, hello: Hello) -> _Listener | None:
@@ -173,6 +179,7 @@ class Twins:
             # Without a signature, only the link shows that the process there is this member.
             if process_id or (not signature and link.is_connected):
                 self._confirmed[hello.from_id] = process_id
+                self._has_doubt.set()
                 return _Listener(process_id, host)
         return None
 

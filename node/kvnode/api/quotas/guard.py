@@ -21,7 +21,7 @@ from kvnode.apply.quotas.kubernetes import is_being_deleted, is_encrypted
 from kvnode.apply.quotas.rules import Rule
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthError
-from kvnode.base.beat import on_beat
+from kvnode.base.poller import Poller
 from kvnode.base.scheduler import Priority, Work, this_scheduler
 from kvnode.pb.rpc_pb2 import PutRequest, TxnRequest, TxnResponse
 from kvnode.server.errors import RequestTimeoutError
@@ -60,10 +60,12 @@ class QuotaGuard:
         self._uncounted = member.applier.quotas.uncounted
         self._held: list[Passage] = []
         self._poll: asyncio.TimerHandle | None = None
-        self._timer = self._loop.call_later(on_beat(BURST_S), self._settle)
+        self._settling = Poller()
+        self._first_quota = self._await_quota()
 
     def close(self) -> None:
-        self._timer.cancel()
+        self._first_quota.remove_done_callback(self._begin_settling)
+        self._settling.stop()
         self._forget_history()
 
     def awaits_count(self) -> bool:
@@ -170,9 +172,16 @@ class QuotaGuard:
                 self._with_queues.remove((rule, prefix, rate))
         self._poll_soon()
 
+    def _await_quota(self) -> asyncio.Future[None]:
+        future = self._member.state.until(lambda: bool(self._member.applier.quotas.table.by_pattern))
+        future.add_done_callback(self._begin_settling)
+        return future
+
+    def _begin_settling(self, _: object) -> None:
+        self._settling.start(BURST_S, self._settle)
+
     def _settle(self) -> None:
         """Charge the writes of other members, and forget what is no longer needed."""
-        self._timer = self._loop.call_later(on_beat(BURST_S), self._settle)
         applier, now_s = self._member.applier, self.now_s()
         for rule in applier.quotas.table.by_pattern.values():
             for prefix in list(rule.remote_bytes) if rule.rate else ():
@@ -182,6 +191,9 @@ class QuotaGuard:
             self._current_history()
         else:
             self._forget_history()
+        if not applier.quotas.table.by_pattern and not self._buckets:
+            self._settling.stop()
+            self._first_quota = self._await_quota()
 
     def _will_be_counted(self, rule: Rule) -> bool:
         applier = self._member.applier

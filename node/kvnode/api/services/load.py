@@ -17,7 +17,7 @@ from kvnode.api.port import Call
 from kvnode.api.slots import slot_in
 from kvnode.auth.caller import Caller
 from kvnode.auth.errors import AuthError
-from kvnode.base.beat import on_beat
+from kvnode.base.poller import Poller
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.pb import load_pb2 as pb
@@ -53,7 +53,8 @@ class LoadService:
         self._periods = 0
         #: The time and the size of the records at the beginning of each period.
         self._sizes = deque([self._size()], maxlen=TREND_PERIODS + 1)
-        self._timer = self._loop.call_later(on_beat(PERIOD_S), self._begin_period)
+        self._timer = Poller()
+        self._timer.start(PERIOD_S, self._begin_period)
         gate.member.hub.on_changes = gate.meter.count_changes
 
     def rpcs(self) -> Sequence[Rpc]:
@@ -61,7 +62,7 @@ class LoadService:
         return (unary("/kvcluster.Load/Top", self.top, Policy(Access.ANY_USER, Token.LOCAL, audit="prefix")),)
 
     def close(self) -> None:
-        self._timer.cancel()
+        self._timer.stop()
 
     async def top(self, request: pb.TopRequest, call: Call) -> pb.TopResponse:
         async with slot_in(self._gate.admission.reports, self._gate.flow(call)):
@@ -173,7 +174,6 @@ class LoadService:
         return self._loop.time(), self._member.applier.store.retained_bytes
 
     def _begin_period(self) -> None:
-        self._timer = self._loop.call_later(on_beat(PERIOD_S), self._begin_period)
         meter, now_s = self._gate.meter, self._loop.time()
         self._sizes.append(self._size())
         self._periods += 1

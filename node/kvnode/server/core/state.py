@@ -75,8 +75,8 @@ class State:
         self._read_membership()
         #: Called when FOLLOW commands may have been applied.
         self.on_followed: Callable[[], None] = _do_nothing
-        #: Those who wait for the next change.
-        self._awaiting: list[asyncio.Future[None]] = []
+        #: Those who wait for a condition.
+        self._awaiting: dict[asyncio.Future[None], Callable[[], bool]] = {}
         #: For work on the state's database that may take long.
         self.thread = StorageThread(self._loop, "kvnode-state")
 
@@ -90,34 +90,38 @@ class State:
     async def written(self) -> None:
         """Wait until no batch is open.  That lasts until the caller next waits."""
         while self.applier.store.is_open:
-            await self._next_change()
+            await self.until(lambda: not self.applier.store.is_open)
 
     async def sealed(self) -> None:
         """Wait until a snapshot may be taken.  That lasts until the caller next waits."""
         while self.applier.store.has_unsealed:
-            await self._next_change()
+            await self.until(lambda: not self.applier.store.has_unsealed)
 
     async def sleep(self, pause_s: float, has_work: Callable[[], bool]) -> None:
-        """Sleep for ``pause_s``, and then again until ``has_work()``.  While nothing changes, never wake up.
-
-        So only applied entries and installed snapshots may make ``has_work`` true.
-        """
+        """Wait ``until`` there is work, and then for ``pause_s``."""
         while True:
-            if not has_work():
-                await self._next_change()
+            await self.until(has_work)
             await asyncio.sleep(on_beat(pause_s))
             if has_work():
                 return
 
-    def _next_change(self) -> "asyncio.Future[None]":
-        self._awaiting.append(self._loop.create_future())
-        return self._awaiting[-1]
+    def until(self, condition: Callable[[], bool]) -> "asyncio.Future[None]":
+        """Wait for a condition that only applied entries and installed snapshots make true.
+
+        It is tested after each batch, so it must be cheap.
+        """
+        future: asyncio.Future[None] = self._loop.create_future()
+        if condition():
+            future.set_result(None)
+        else:
+            self._awaiting[future] = condition
+        return future
 
     def _wake(self) -> None:
         for wakeup in self.wakeups:
             wakeup.set()
-        while self._awaiting:
-            future = self._awaiting.pop()
+        for future in [future for future, condition in self._awaiting.items() if condition()]:
+            del self._awaiting[future]
             if not future.done():
                 future.set_result(None)
 

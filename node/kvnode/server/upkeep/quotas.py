@@ -47,7 +47,7 @@ class Quotas:
         while True:
             # After a restore, writes wait for the count.
             pause_s = LOOK_S / 10 if self._state.applier.quotas.uncounted else LOOK_S
-            await self._state.sleep(pause_s, self._lacks_count)
+            await self._state.sleep(pause_s, self._has_quotas)
             puts = operations.puts
             while self._has_to_count():
                 # More than clients have added meanwhile, or the count might never reach the last key.
@@ -59,6 +59,10 @@ class Quotas:
         may_count = applier.features.allows(CommandKind.QUOTA_COUNT) and not applier.following.is_filling
         return self._consensus.node.is_leader and may_count and self._lacks_count()
 
+    def _has_quotas(self) -> bool:
+        ledger = self._state.applier.quotas
+        return bool(ledger.table.by_pattern or ledger.obsolete)
+
     def _lacks_count(self) -> bool:
         ledger = self._state.applier.quotas
         return bool(ledger.obsolete or ledger.uncounted)
@@ -66,6 +70,7 @@ class Quotas:
     async def settle_rates(self) -> None:
         """Tell the ledger which writes of other members are recent enough to count against a rate."""
         while True:
+            await self._state.until(self._has_quotas)
             self._state.applier.quotas.recent_ms = self._now_ms() - _RECENT_MS
             await asyncio.sleep(on_beat(LOOK_S))
 
