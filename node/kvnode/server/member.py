@@ -127,7 +127,9 @@ class Member:
         self.disk = Disk(config, consensus, state, jobs, stats)
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)
         self.quotas = Quotas(consensus, state, self.clock.now_ms)
-        self._state_memory = StateMemory(state, transport, calls, jobs, memory)
+        self._state_memory = StateMemory(
+            state, transport, calls, jobs, memory, is_new_cluster=is_of_new_cluster(data.path)
+        )
         self._saved_index = SavedIndex(config, data, opened.log, state)
         self._compaction = Compaction(config, consensus, state, self._saved_index, jobs, stats)
         self._log_compaction = LogCompaction(config, consensus, state, self.snapshots, jobs, stats)

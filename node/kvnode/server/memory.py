@@ -139,6 +139,8 @@ class MemoryBudget:
 
     def __init__(self, limit_bytes: int = 0) -> None:
         self._given_bytes = limit_bytes
+        #: See ``plan_for``.
+        self.inherited_bytes = 0
         self.total_bytes = self.held_bytes = self._unmeasured_bytes = 0
         #: Open connections and calls, even idle ones.
         self.streams = Account(self, "streams", is_lasting=True)
@@ -166,11 +168,16 @@ class MemoryBudget:
             self._divide()
         return self.container_bytes != before_bytes
 
+    def inherit(self, size_bytes: int) -> None:
+        self.inherited_bytes = size_bytes
+        self._divide()
+
     def _divide(self) -> None:
         #: For clients and caches.
-        self.plan = plan_for(self._given_bytes or self.container_bytes)
+        self.plan = plan_for(self._given_bytes or self.container_bytes, self.inherited_bytes)
         #: For the data.  A lower ``--memory-limit-bytes`` kills nobody, so it must not refuse data.
-        self.data_plan = self.state.plan = plan_for(max(self._given_bytes, self.container_bytes))
+        self.data_plan = plan_for(max(self._given_bytes, self.container_bytes), self.inherited_bytes)
+        self.state.plan = self.data_plan
         ceilings = self.ceilings = ceilings_for(self.plan.limit)
         self.streams.limit_bytes = self.watches.limit_bytes = ceilings.lasting
         self.requests.limit_bytes = ceilings.waiting

@@ -11,6 +11,10 @@ __all__ = ["Ceilings", "Plan", "ceilings_for", "limit_for_data", "plan_for"]
 _MIB: Final = 2**20
 #: The tables count in these parts of the limit.
 _PARTS: Final = 64
+#: The smallest limit that we advise.
+_SMALL_LIMIT_BYTES: Final = 128 * _MIB
+#: The kernel needs one page to map this many.
+_PAGES_PER_TABLE: Final = 512
 #: The interpreter with our code takes 34 MiB.  The rest is for the index's flips and the log's positions.
 _PROGRAM_BYTES: Final = 42 * _MIB
 #: LevelDB's two memtables, and the newest entries of the Raft log.
@@ -86,15 +90,20 @@ class Ceilings(NamedTuple):
     table: int
 
 
-def plan_for(limit_bytes: int) -> Plan:
-    part = limit_bytes // _PARTS
+def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
+    """``inherited_bytes`` are keys of a store that was too full when it opened, as 0.3.0 allowed.
+
+    They get no margins, so such a store can work on.  Keys are packed, and have no peaks as dictionaries do.
+    """
+    inherited_bytes = max(0, min(inherited_bytes, limit_bytes - _SMALL_LIMIT_BYTES))
+    part, margin = limit_bytes // _PARTS, (limit_bytes - inherited_bytes) // _PARTS
     shares = Plan(
         program=0,
-        kernel=part + min(2 * part, 32 * _MIB),
+        kernel=margin + min(2 * margin, 32 * _MIB) + inherited_bytes // _PAGES_PER_TABLE,
         buffers=_BUFFERS * min(part, 8 * _MIB),
         block_cache=min(part, 32 * _MIB),
-        clients=5 * part,
-        spare=2 * part,
+        clients=5 * margin,
+        spare=2 * margin,
         data=8 * part,  # at least, even if the program's row then is too small
     )
     left_bytes = limit_bytes - shares.limit
@@ -117,7 +126,7 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
 
 def limit_for_data(size_bytes: int, current_bytes: int) -> int:
     """Return a round limit, well above the current one, under which this much data causes no warning."""
-    limit_bytes = 128 * _MIB
+    limit_bytes = _SMALL_LIMIT_BYTES
     while (plan := plan_for(limit_bytes)).warning < size_bytes or plan.crowded <= current_bytes:
         limit_bytes += 1 << (limit_bytes.bit_length() - 4)
     return limit_bytes

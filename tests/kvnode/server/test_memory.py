@@ -61,10 +61,13 @@ def test_all_data_fits_that_version_0_4_accepted(limit_mib: int, accepted_mib: i
     assert plan_for(limit_mib << 20).capacity > accepted_mib << 20
 
 
-@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 44), (256, 156), (512, 357), (1024, 770)])
-def test_nothing_is_refused_with_the_data_that_version_0_3_could_keep(limit_mib: int, held_mib: int) -> None:
-    """Measured with long keys: at its death, and at 96, 90 and 87 % of the limit."""
-    assert plan_for(limit_mib << 20).data >= held_mib << 20
+@pytest.mark.parametrize(
+    ("limit_mib", "held_mib"), [(128, 44), (256, 167), (512, 415), (1024, 911), (2048, 1908)]
+)
+def test_the_plan_has_room_for_the_keys_with_which_version_0_3_died(limit_mib: int, held_mib: int) -> None:
+    plan = plan_for(limit_mib << 20, held_mib << 20)
+    assert (plan.limit, plan.data >= held_mib << 20) == (limit_mib << 20, True)
+    assert plan.clients >= plan_for(128 << 20).clients
 
 
 def test_light_clients_overdraw_a_full_account_by_less_than_one_reserve() -> None:

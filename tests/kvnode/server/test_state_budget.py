@@ -278,6 +278,22 @@ async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, mo
     await until(lambda: site.store.cache.limit_bytes == site.store.cache.memory_bytes == 0)
 
 
+@pytest.mark.parametrize(("row", "is_old", "inherits"), [("capacity", 0, 1), ("data", 1, 1), ("data", 0, 0)])
+async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(
+    site, monkeypatch, row, is_old, inherits
+):
+    monkeypatch.setattr(state_memory, "plan_for", small_plan)
+    usual = small_plan(LIMIT_BYTES)
+    await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
+    await site.fill(getattr(usual, row) + 20_000)
+    if is_old:
+        (site.directory / "new-cluster").resolve().unlink()
+    await site.start()
+    assert (await site.flood(lambda number: puts(b"/more/", number)) > 20) == inherits
+    await site.ask(pb.CompactionRequest(revision=await site.delete(b"/")))
+    await until(lambda: site.budget.plan == usual)
+
+
 async def test_a_job_sleeps_until_a_change_gives_it_work(site):
     await site.start()
     looks, state = [], site.member.state

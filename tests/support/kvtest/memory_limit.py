@@ -140,7 +140,7 @@ def used_mib(member: MemberProcess) -> int:
     return int(Path(f"/proc/{member.pid}/status").read_text().split("RssAnon:")[1].split()[0]) >> 10
 
 
-def small_plan(limit_bytes: int) -> Plan:
+def small_plan(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
     """A plan that few keys fill: 512 KiB and a spare of 128 KiB for a limit of 128 MiB."""
-    plan = plan_for(limit_bytes)._replace(data=limit_bytes >> 8, spare=limit_bytes >> 10)
+    plan = plan_for(limit_bytes)._replace(data=(limit_bytes >> 8) + inherited_bytes, spare=limit_bytes >> 10)
     return plan._replace(program=plan.program + limit_bytes - plan.limit)

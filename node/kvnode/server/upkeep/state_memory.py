@@ -31,7 +31,7 @@ QUIET_BYTES: Final = 16 * 1024
 QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
 #: Asks for the data's row too.  0.4.0 ignores this, and understands only an answer without that row.
-_WITH_DATA: Final = b"data"
+_WITH_DATA: Final = b"rows"
 #: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
 _OLD_BUFFERS_BYTES: Final = 22 * 2**20
 #: The cache of 0.4.0 doesn't shrink as the data grows.  It is as large as the spare row, up to this size.
@@ -67,7 +67,14 @@ class StateMemory:
     """The job of one member."""
 
     def __init__(
-        self, state: State, transport: PeerTransport, calls: Calls, jobs: Jobs, memory: MemoryBudget
+        self,
+        state: State,
+        transport: PeerTransport,
+        calls: Calls,
+        jobs: Jobs,
+        memory: MemoryBudget,
+        *,
+        is_new_cluster: bool,
     ) -> None:
         self._state = state
         self._transport = transport
@@ -81,6 +88,9 @@ class StateMemory:
         self._plans: dict[int, Plan | None] = {}
         self._refreshed_s = self._warned_s = -math.inf
         self._warned = (False, False)
+        self._is_new_cluster = is_new_cluster
+        #: The store that ``_follow_store`` has seen last.  A reference would keep it in memory.
+        self._store_id = 0
         state.applier.store.resize_cache(memory.cache_bytes)
         self._unseen_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -129,13 +139,33 @@ class StateMemory:
         memory = self._memory
         if memory.follow_limit():
             log.info("the memory limit has changed to %d MiB", memory.container_bytes >> 20)
-            self._own, self._real = memory.data_plan, RealRoom(memory.data_plan)
-            self._find_smallest()
-            memory.has_changed.set()
+            self._take_plan()
+
+    def _follow_store(self) -> None:
+        """Let a store that opens fuller than a guard allows keep its room, for as long as it needs it."""
+        memory, store, needed_bytes = self._memory, self._state.applier.store, self._budget.needed_bytes
+        usual, inherited_bytes = plan_for(memory.data_plan.limit), memory.inherited_bytes
+        if id(store) != self._store_id:
+            self._store_id = id(store)
+            if needed_bytes > (usual.capacity if self._is_new_cluster else usual.data):
+                inherited_bytes = needed_bytes
+        inherited_bytes = min(inherited_bytes, store.index.live_bytes) if needed_bytes > usual.warning else 0
+        if inherited_bytes != memory.inherited_bytes:
+            memory.inherit(inherited_bytes)
+            self._take_plan()
+            self._budget.measure()
+
+    def _take_plan(self) -> None:
+        memory = self._memory
+        self._own, self._real = memory.data_plan, RealRoom(memory.data_plan)
+        self._find_smallest()
+        memory.has_changed.set()
 
     async def _answer(self, payload: bytes) -> bytes:
         self._follow_limit()
-        return b"%d %d" % (self._own.limit, self._own.data) if payload else b"%d" % self._own.limit
+        if payload != _WITH_DATA:
+            return b"%d" % self._own.limit
+        return b"%d %d %d" % (self._own.limit, self._own.data, self._memory.inherited_bytes)
 
     async def _ask_all(self) -> None:
         members, since_s = self._state.applier.membership.members, self._transport.connected_since_s
@@ -143,23 +173,20 @@ class StateMemory:
 
     async def _ask(self, member_id: int) -> None:
         try:
-            limit, _, data = (
-                await self._transport.call(member_id, _METHOD, _WITH_DATA, REFRESH_S)
-            ).partition(b" ")
+            answer = await self._transport.call(member_id, _METHOD, _WITH_DATA, REFRESH_S)
         except KvError as error:
             if error.code is not StatusCode.UNKNOWN:
                 return
             self._plans[member_id] = None
         else:
-            plan = plan_for(int(limit))
-            old_bytes = plan.data - min(plan.spare, _OLD_CACHE_BYTES) - _OLD_BUFFERS_BYTES
-            self._plans[member_id] = _with_data(plan, int(data) if data else old_bytes)
+            self._plans[member_id] = _plan_of(*map(int, answer.split()))
         if self._find_smallest():
             self._memory.has_changed.set()
 
     def _measure(self) -> None:
         budget, memory = self._budget, self._memory
         budget.measure()
+        self._follow_store()
         # While the data's row is lowered, freed memory that the allocator keeps must not count.
         used_bytes = memory.process.measure(self._own.crowded if self._own == self._real.plan else 0)
         store = self._state.applier.store
@@ -168,7 +195,7 @@ class StateMemory:
         self._own = self._real.corrected(budget.needed_bytes, firm_bytes - memory.passing_bytes)
         self._find_smallest()
         memory.lend()
-        container = plan_for(memory.container_bytes)
+        container = plan_for(memory.container_bytes, memory.inherited_bytes)
         if used_bytes > container.process and budget.needed_bytes > container.capacity:
             self._follow_limit()
             if memory.container_bytes == container.limit:
@@ -205,6 +232,14 @@ class StateMemory:
         elif any(self._warned) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
             log.info("the data has enough memory again")
             self._warned = level
+
+
+def _plan_of(limit_bytes: int, data_bytes: int | None = None, inherited_bytes: int = 0, *_: int) -> Plan:
+    """Return a member's plan from its answer.  0.4.0 tells only its limit."""
+    plan = plan_for(limit_bytes, inherited_bytes)
+    if data_bytes is None:
+        data_bytes = plan.data - min(plan.spare, _OLD_CACHE_BYTES) - _OLD_BUFFERS_BYTES
+    return _with_data(plan, data_bytes)
 
 
 def _with_data(plan: Plan, data_bytes: int) -> Plan:

@@ -134,6 +134,25 @@ def upgrade(stage: Stage) -> None:
     stage.fill(b"/inventory/sites/", stage.batches(0.02))
 
 
+def inheritance(stage: Stage) -> None:
+    """0.3.0 has filled a larger limit beyond today's capacity.  The store works on, and survives a flood."""
+    limit_mib = 512
+    stage.resize(2 * limit_mib)
+    stage.key_bytes = 2000
+    stage.start()
+    stage.fill(b"/inventory/devices/", stage.batches(0.35))
+    stage.cluster.stop()
+    stage.resize(limit_mib)
+    stage.start()
+    _run_kubernetes(stage)
+    stage.fill(b"/inventory/sites/", stage.batches(0.02))
+    stage.flood(lambda n: stage.puts(b"/inventory/more/", n))
+    _run_kubernetes(stage)
+    stage.call("KV.DeleteRange", **under(b"/inventory/"))
+    stage.compact()
+    stage.recovers(b"/inventory/sites/")
+
+
 def resize(stage: Stage) -> None:
     """The limit is lowered under running members, and raised again once they refuse."""
     stage.resize(8 * stage.limit_mib)
@@ -171,5 +190,5 @@ def neighbour(stage: Stage) -> None:
 
 STORIES = {
     story.__name__: story
-    for story in (undo, rewrite, events, proxy, queue, restore, upgrade, resize, neighbour)
+    for story in (undo, rewrite, events, proxy, queue, restore, upgrade, inheritance, resize, neighbour)
 }
