@@ -1,6 +1,6 @@
 """Gives the same log entries to the state machines of this checkout and of others, and compares them.
 
-    python tests/bench/replay.py [--checkout DIRECTORY ...] [--loads kubernetes ...] [--batch N]
+    python tests/bench/replay.py [--checkout DIRECTORY ...] [--loads kubernetes ...] [--batch N] [--parts]
 
 Each checkout applies the entries in a process of its own, with LevelDB, watchers and compactions, but without
 Raft and sockets. The processes take short turns, so a busy machine slows all of them alike. The exit status
@@ -40,6 +40,8 @@ from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.values import Location
 
 STAGES = ("apply", "events", "compaction")
+#: What `--parts` turns off, one at a time. The journal is a part of the cache.
+PARTS = ("batches of events", "the journal", "the cache")
 #: The writes of one turn, and the turns from one compaction to the next.
 TURN_WRITES = 800
 PERIOD_TURNS = 25
@@ -156,12 +158,17 @@ class Sink:
 class Machine:
     """A checkout's state machine. This uses only names that release 0.4.0 has too."""
 
-    def __init__(self, directory: Path, load: str, batch_writes: int) -> None:
+    def __init__(self, directory: Path, load: str, batch_writes: int, without: str) -> None:
+        self._without = without
         self._batch_writes = batch_writes
         self._writes, self._log = Writes(LOADS[load]), Log(directory)
         self._engine = LevelDbEngine(directory / "state", create=True, log=self._log)
         self._index = write_genesis(self._engine, 1, [MemberRecord(1, "a", ("http://a:1",), (), False)]).index
         self._applier = Applier(self._engine, is_local=(0).__lt__)
+        if without == "the journal":
+            self._applier.store.cache.journal.resize(0)
+        elif without == "the cache":
+            self._applier.store.resize_cache(0)
         self._hub = WatchHub(self._applier.store)
         names = [kind.name for kind in LOADS[load] if kind.objects]
         self._sinks = [Sink() for _ in names]
@@ -227,7 +234,11 @@ class Machine:
             sink.received.clear()
 
     def _notify(self, revisions: list[Any]) -> None:
-        if hasattr(self._hub, "notify_batch"):
+        if self._without == "batches of events":
+            for each in revisions:
+                for _ in self._hub.notify_batch([each]):
+                    pass
+        elif hasattr(self._hub, "notify_batch"):
             deque(self._hub.notify_batch(revisions), 0)
         else:  # up to 0.4.0
             for revision, changes in revisions:
@@ -241,11 +252,11 @@ class Machine:
         return result
 
 
-def serve(directory: str, load: str, batch_writes: str) -> None:
+def serve(directory: str, load: str, batch_writes: str, without: str) -> None:
     """Call the methods of a machine that the standard input names."""
     keep_freed_memory()
     gc.disable()
-    machine = Machine(Path(directory), load, int(batch_writes))
+    machine = Machine(Path(directory), load, int(batch_writes), without)
     for line in sys.stdin:
         print(json.dumps(getattr(machine, line.strip())()), flush=True)
 
@@ -265,10 +276,10 @@ def compare(load: str, pythons: list[str], given: argparse.Namespace) -> list[st
     """Print the rows of a load. Return what differs between the checkouts."""
     with ExitStack() as stack:
         workers = []
-        for python in pythons:
+        for python, without in [*((each, "") for each in pythons), *((pythons[0], p) for p in given.parts)]:
             directory = stack.enter_context(tempfile.TemporaryDirectory(dir=given.directory))
             # -E ignores PYTHONPATH, which may name this checkout.
-            command = [python, "-E", __file__, "--serve", directory, load, str(given.batch)]
+            command = [python, "-E", __file__, "--serve", directory, load, str(given.batch), without]
             worker = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             workers.append(stack.enter_context(worker))
         if len(set(ask(workers, "is_compiled"))) > 1:
@@ -302,6 +313,9 @@ def main() -> int:
     parser.add_argument("--batch", type=int, default=40, help="writes in each entry")
     parser.add_argument("--periods", type=int, default=3, help="measured periods of 20,000 writes")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"))
+    parser.add_argument(
+        "--parts", action="store_const", const=PARTS, default=(), help="also run without each part"
+    )
     given = parser.parse_args()
     if min(given.batch, given.periods) < 1:
         parser.error("all numbers must be positive")
@@ -309,8 +323,9 @@ def main() -> int:
     pythons = [str(checkout.absolute() / ".venv/bin/python") for checkout in checkouts]
     if missing := [python for python in pythons if not Path(python).exists()]:
         parser.error(f"{missing[0]} doesn't exist: run `make compiled` in that checkout")
-    print(f"| | kvcluster |{''.join(f' {checkout} | ratio |' for checkout in checkouts)}")
-    print("|---" * (2 + 2 * len(checkouts)) + "|")
+    columns = [*checkouts, *(f"without {part}" for part in given.parts)]
+    print(f"| | kvcluster |{''.join(f' {column} | ratio |' for column in columns)}")
+    print("|---" * (2 + 2 * len(columns)) + "|")
     differences = [each for load in given.loads for each in compare(load, [sys.executable, *pythons], given)]
     print(f"\nDifferent: {'; '.join(differences)}." if differences else "\nAll results are the same.")
     return int(bool(differences))
