@@ -7,7 +7,7 @@ from kvnode.apply.applier import Applier
 from kvnode.apply.footprint import estimate_bytes
 from kvnode.server.errors import StartError
 from kvnode.server.memory_limit import memory_limit_bytes, return_freed_memory, used_bytes
-from kvnode.server.memory_plan import limit_for_data, plan_for
+from kvnode.server.memory_plan import largest_process, limit_for_data
 from kvnode.status import ReasonCode
 from kvnode.storage.engine import Engine
 
@@ -32,7 +32,7 @@ def load_within(load: Callable[..., Applier], limit_bytes: int) -> Applier | Non
 def load_or_explain(load: Callable[..., Applier], engine: Engine) -> Applier:
     """Return the state, or raise ``StartError``.  ``--memory-limit-bytes`` kills nobody, so it is ignored."""
     limit_bytes = memory_limit_bytes()
-    applier = load_within(load, plan_for(limit_bytes).process)
+    applier = load_within(load, largest_process(limit_bytes))
     if applier is None:
         raise too_little_memory(estimate_bytes(engine), limit_bytes)
     return applier

@@ -6,7 +6,7 @@ To give memory to something new, add a row to ``Plan``.  The data gets what the 
 
 from typing import Final, NamedTuple
 
-__all__ = ["Ceilings", "Plan", "ceilings_for", "limit_for_data", "plan_for"]
+__all__ = ["Ceilings", "Plan", "ceilings_for", "largest_process", "limit_for_data", "plan_for"]
 
 _MIB: Final = 2**20
 #: The tables count in these parts of the limit.
@@ -109,6 +109,11 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
     left_bytes = limit_bytes - shares.limit
     program_bytes = min(_PROGRAM_BYTES, left_bytes)
     return shares._replace(program=program_bytes, data=shares.data + left_bytes - program_bytes)
+
+
+def largest_process(limit_bytes: int) -> int:
+    """Return the most that any plan allows.  A member whose data needs more exits before it is killed."""
+    return plan_for(limit_bytes, limit_bytes).process
 
 
 def ceilings_for(limit_bytes: int) -> Ceilings:

@@ -16,7 +16,7 @@ from kvnode.server.core.state import State
 from kvnode.server.jobs import Jobs
 from kvnode.server.loading import too_little_memory
 from kvnode.server.memory import MemoryBudget
-from kvnode.server.memory_plan import Plan, plan_for
+from kvnode.server.memory_plan import Plan, largest_process, plan_for
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError, StatusCode
 
@@ -149,7 +149,9 @@ class StateMemory:
             self._store_id = id(store)
             if needed_bytes > (usual.capacity if self._is_new_cluster else usual.data):
                 inherited_bytes = needed_bytes
-        inherited_bytes = min(inherited_bytes, store.index.live_bytes) if needed_bytes > usual.warning else 0
+        if inherited_bytes:
+            packed_bytes = store.index.live_bytes + store.index.deleted_bytes
+            inherited_bytes = min(inherited_bytes, packed_bytes) if needed_bytes > usual.warning else 0
         if inherited_bytes != memory.inherited_bytes:
             memory.inherit(inherited_bytes)
             self._take_plan()
@@ -196,7 +198,7 @@ class StateMemory:
         self._find_smallest()
         memory.lend()
         container = plan_for(memory.container_bytes, memory.inherited_bytes)
-        if used_bytes > container.process and budget.needed_bytes > container.capacity:
+        if used_bytes > largest_process(container.limit) and budget.needed_bytes > container.capacity:
             self._follow_limit()
             if memory.container_bytes == container.limit:
                 raise too_little_memory(budget.needed_bytes, container.limit)

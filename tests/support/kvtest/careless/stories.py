@@ -147,6 +147,7 @@ def inheritance(stage: Stage) -> None:
     _run_kubernetes(stage)
     stage.fill(b"/inventory/sites/", stage.batches(0.02))
     stage.flood(lambda n: stage.puts(b"/inventory/more/", n))
+    stage.start()
     _run_kubernetes(stage)
     stage.call("KV.DeleteRange", **under(b"/inventory/"))
     stage.compact()
