@@ -190,7 +190,7 @@ def restore_snapshot(
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
     make_member_folder(Path(data_dir), with_database=like_etcdutl)
-    for warning in (*result.warnings, *backup_warnings(Path(data_dir), replaces_etcd=like_etcdutl)):
+    for warning in (*result.warnings, *backup_warnings(Path(data_dir))):
         warn(warning)
     return RestoredSnapshot(
         data_dir=data_dir,

@@ -118,7 +118,8 @@ async def start_member(config: NodeConfig, memory: MemoryBudget) -> Member:
         make_member_folder(config.data_dir)
     except OSError as error:  # A member with a full disk must still start.
         logger.warning("cannot create the folder member, by which scripts recognize a restart: %s", error)
-    for warning in backup_warnings(config.data_dir, replaces_etcd=config.replaces_etcd):
+    # The operator sets a domain, and no script for etcd touches its volumes.
+    for warning in () if config.peer_domain else backup_warnings(config.data_dir):
         logger.warning("%s", warning)
     return member
 

@@ -5,7 +5,7 @@ At its top::
     lock                 held by flock while a process uses the directory
     restoring            a restore has begun, and not ended
     crash-report         empty unless the last run died of a signal; see ``crashes``
-    member/              for scripts that were written for etcd; see ``member_folder``
+    member/              what scripts for etcd look at; see ``layout`` and ``member_folder``
 
 The data, where ``layout`` places them::
 
@@ -61,7 +61,13 @@ from kvnode.storage.log_owner import (
     tie,
 )
 from kvnode.storage.log_store import LogStore
-from kvnode.storage.member_folder import DATABASE, IMPORT_NOTE, has_etcd_data, has_own_folder
+from kvnode.storage.member_folder import (
+    DATABASE,
+    IMPORT_NOTE,
+    has_etcd_data,
+    has_own_folder,
+    has_placeholders,
+)
 from kvnode.storage.seal import FIRST_REVISION, read_seal
 from kvnode.storage.wal import segment_files
 from kvnode.storage.wal_note import NOTE
@@ -211,7 +217,7 @@ class DataDirectory:
 
     def use_member_folder(self) -> None:
         """Keep the data in the folder ``member`` from now on.  No database may be open."""
-        layout.make_home(self.path)
+        make_directory(self.path / layout.HOME, 0o700)
         self._gather(self._held)
 
     def _gather(self, held: ExitStack) -> None:
@@ -220,7 +226,7 @@ class DataDirectory:
             # Two containers may share only the folder `member`.
             held.callback(os.close, _lock(home, ".", os.O_RDONLY))
             self._is_home_locked = True
-            self._refuse_two_stores(home)
+            self._refuse_two_stores()
         layout.gather(self.path)
 
     def _place(self, name: str) -> Path:
@@ -460,13 +466,8 @@ class DataDirectory:
     def _generations(self) -> list[str]:
         return [path.name.removeprefix(STATE_PREFIX) for path in layout.states(self.path)]
 
-    def _refuse_two_stores(self, home: Path) -> None:
-        beside, inside = layout.states_in(self.path), layout.states_in(home)
-        if not beside or not inside:
-            return
-        # A generation that was still being received has no owner, and neither has one of 0.1.0.
-        here, there = (set(map(owner_of_state, paths)) - {None} for paths in (beside, inside))
-        if there and here != there and (here or self._place(LOG).parent != home):
+    def _refuse_two_stores(self) -> None:
+        if layout.has_two_stores(self.path):
             raise DataDirectoryForeignError(
                 str(self.path),
                 "holds a member's data, and other data in the folder member. Earlier versions had no such"
@@ -476,7 +477,7 @@ class DataDirectory:
             )
 
     def _refuse_folder_without_data(self) -> None:
-        if has_own_folder(self.path) and layout.home_of(self.path) == self.path and not self._generations():
+        if has_placeholders(self.path) and not self._generations():
             raise DataDirectoryForeignError(
                 str(self.path / "member"),
                 "belongs to a member whose data are not here. Move or copy its whole data directory."

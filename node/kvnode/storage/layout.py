@@ -10,6 +10,7 @@ An entry at the top takes precedence: an earlier version has written it, or a co
 entries can move one at a time, and this version needs no link.
 """
 
+import filecmp
 import logging
 import os
 import re
@@ -19,7 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directories import TEMPORARY_SUFFIX, is_directory, make_directory, sync_directory
+from kvnode.storage.directories import TEMPORARY_SUFFIX, is_directory, sync_directory
+from kvnode.storage.log_owner import owner_of_state
 from kvnode.storage.wal import segment_files
 
 __all__ = [
@@ -32,14 +34,13 @@ __all__ = [
     "STATE_PREFIX",
     "follow_moved_link",
     "gather",
+    "has_two_stores",
     "home_of",
     "is_data",
     "is_own_link",
     "link",
-    "make_home",
     "place",
     "states",
-    "states_in",
 ]
 
 log = logging.getLogger(__name__)
@@ -84,22 +85,25 @@ def place(data_dir: Path, name: str) -> Path:
 
 def states(data_dir: Path) -> list[Path]:
     """Return the folder of each generation of the state."""
-    names = {path.name for folder in {data_dir, home_of(data_dir)} for path in states_in(folder)}
+    names = {path.name for folder in {data_dir, home_of(data_dir)} for path in _states_in(folder)}
     return [place(data_dir, name) for name in sorted(names)]
 
 
-def states_in(folder: Path) -> list[Path]:
+def _states_in(folder: Path) -> list[Path]:
     return [path for path in _entries_in(folder) if _STATE.fullmatch(path.name)]
 
 
-def make_home(data_dir: Path) -> None:
-    home = data_dir / HOME
-    if not home.exists():
-        # A crash must not leave `snap` alone, which would look like etcd's.
-        staged = home.parent.with_suffix(TEMPORARY_SUFFIX)
-        make_directory(staged / home.name, 0o700)
-        staged.rename(home.parent)
-        sync_directory(staged.parent)
+def has_two_stores(data_dir: Path) -> bool:
+    """Whether the data at the top and those in ``HOME`` are neither parts nor copies of one store."""
+    folders = data_dir, data_dir / HOME
+    top_log, inner_log = ([] if is_own_link(each / LOG) else segment_files(each / LOG) for each in folders)
+    if top_log and inner_log:
+        return not filecmp.cmp(top_log[-1], inner_log[-1], shallow=False)
+    top_states, inner_states = map(_states_in, folders)
+    if not top_states or not inner_states:
+        return False
+    # A generation that is still being received has no owner.
+    return len(set(map(owner_of_state, top_states + inner_states)) - {None}) > 1
 
 
 def gather(data_dir: Path) -> None:

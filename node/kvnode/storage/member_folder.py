@@ -21,6 +21,7 @@ __all__ = [
     "backup_warnings",
     "has_etcd_data",
     "has_own_folder",
+    "has_placeholders",
     "make_member_folder",
 ]
 
@@ -48,29 +49,35 @@ def make_member_folder(data_dir: Path, *, with_database: bool = False) -> None:
 
 
 def has_own_folder(data_dir: Path) -> bool:
-    return home_of(data_dir) != data_dir or _is_placeholder(data_dir / _WAL)
+    return home_of(data_dir) != data_dir or has_placeholders(data_dir)
+
+
+def has_placeholders(data_dir: Path) -> bool:
+    """Whether the folder has belonged to a complete data directory."""
+    return _is_placeholder(data_dir / _WAL)
 
 
 def has_etcd_data(data_dir: Path) -> bool:
     if has_own_folder(data_dir):
         return _has_real_database(data_dir)
-    return os.path.exists((data_dir / DATABASE).parent) or _has_wal(data_dir)
+    snap = (data_dir / DATABASE).parent
+    is_empty = not os.path.exists(snap) or (os.access(snap, os.R_OK) and not glob("*", root_dir=snap))
+    return not is_empty or _has_wal(data_dir)
 
 
-def backup_warnings(data_dir: Path, *, replaces_etcd: bool) -> list[str]:
+def backup_warnings(data_dir: Path) -> list[str]:
     """Return a warning if a backup job for etcd could copy something that lacks the member's writes."""
-    has_database = os.path.exists(data_dir / DATABASE)
-    if home_of(data_dir) == data_dir and (has_database or replaces_etcd):
+    if home_of(data_dir) == data_dir:
         warning = (
             f"a copy of {data_dir / 'member'} is no backup, because this member's data are beside it."
-            f" To move them inside, stop the member, and create the folder {data_dir / HOME}"
+            f" To move them inside, stop the member, create the folder {data_dir / HOME}, and start again"
         )
         return [warning]
     warning = (
         f"a copy of {data_dir / DATABASE} is no backup. Use `snapshot save`."
         " Unless a start script tests for that file, delete it, so that such copies fail"
     )
-    return [warning] if has_database else []
+    return [warning] if os.path.exists(data_dir / DATABASE) else []
 
 
 def _has_wal(data_dir: Path) -> bool:

@@ -23,6 +23,7 @@ import threading
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from time import monotonic
 from typing import Final
 
 import google_crc32c
@@ -80,6 +81,8 @@ _PADDING_BYTES: Final = 256 << 10
 #: in, there are no zeros if the last records had this average size (``make bench-kubernetes``).
 _UNPADDED_AVERAGE_BYTES: Final = 8 << 10
 _AVERAGED_RECORDS: Final = 64
+#: Writes check at most this often that the log is still at its path.  Not ``Final``, for tests.
+PLACE_CHECK_S = 0.05
 #: Attempts to list and open the segments, because another process may delete some meanwhile.
 _MAX_TRIES: Final = 20
 
@@ -193,6 +196,7 @@ class WalEngine:
 
     __slots__ = (
         "_average_bytes",
+        "_checked_s",
         "_failure",
         "_has_unsynced",
         "_is_closed",
@@ -248,6 +252,7 @@ class WalEngine:
         self._has_unsynced = False
         self._writes_synced = _WRITE_SYNCED != 0
         self._failure: str | None = None
+        self._checked_s = 0.0
         self._is_closed = False
         self._is_read_only = is_read_only
         self._note: NoteWriter | None = None
@@ -347,6 +352,7 @@ class WalEngine:
             self._check_writable()
             self._is_writing = True
         try:
+            self._check_place()
             self._append(batch, SYNCED if sync else 0)
             self._retire_segments()
         except OSError as error:
@@ -393,6 +399,21 @@ class WalEngine:
             raise StorageClosedError(self.path, f"refuses to write after: {self._failure}")
         if self._is_read_only:
             raise StorageClosedError(self.path, "is open for reading only")
+
+    def _check_place(self) -> None:
+        """Fail if a script has put other data here.  New files, of the state too, would destroy those."""
+        now_s, segment = monotonic(), self._segments[-1]
+        if now_s - self._checked_s < PLACE_CHECK_S:
+            return
+        try:
+            is_replaced = not os.path.samestat(os.stat(segment.path), os.fstat(segment.descriptor))
+        except FileNotFoundError:  # `kubeadm reset` deletes all while the member leaves its cluster.
+            is_replaced = bool(segment_files(Path(self.path)))
+        if is_replaced:
+            raise StorageError(
+                self.path, "was replaced while the member ran; start it again to use the new data"
+            )
+        self._checked_s = now_s
 
     def _leave(self) -> None:
         with self._lock:

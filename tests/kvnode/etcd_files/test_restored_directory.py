@@ -128,9 +128,10 @@ def test_the_directory_may_be_copied_and_etcds_files_deleted(restored, tmp_path)
     assert read_identity(copy) == read_identity(restored.data_dir)
 
 
-def test_a_member_warns_of_the_outdated_database_until_it_is_deleted(restored, start):
+def test_a_member_warns_of_the_outdated_folder_until_it_has_the_data(restored, start):
     start(restored).kill()
     (database := restored.data_dir / "member/snap/db").unlink()
+    (database.parent / "kvnode").mkdir()
     start(restored).restart()
     assert (database.exists(), read(restored)) == (False, ("new", 3))
     assert restored.log_text.count("is no backup") == 1

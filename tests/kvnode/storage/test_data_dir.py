@@ -108,6 +108,7 @@ def test_the_lock_ends_with_its_process(made: Path) -> None:
 
 def test_the_error_for_an_etcd_data_directory_says_how_to_migrate(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
+    (tmp_path / "member/snap/db").write_bytes(bytes(4096))
     with lock(tmp_path) as directory, pytest.raises(DataDirectoryForeignError, match=r"etcd.*restore"):
         directory.check()
 

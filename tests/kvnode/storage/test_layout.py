@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 from kvnode.raft.storage import genesis
-from kvnode.storage import layout
+from kvnode.storage import layout, wal
 from kvnode.storage.data_dir import (
     DataDirectory,
     DataDirectoryForeignError,
@@ -16,6 +16,7 @@ from kvnode.storage.data_dir import (
     Identity,
 )
 from kvnode.storage.engines import DiskEngines
+from kvnode.storage.errors import StorageError
 from kvnode.storage.inspection import inspect
 from kvnode.storage.layout import HOME
 from kvnode.storage.member_folder import backup_warnings, make_member_folder
@@ -104,7 +105,7 @@ def test_the_log_follows_its_link_to_a_wal_dir_and_comes_back(tmp_path):
 
 def test_older_data_survive_the_deletion_of_the_folder(tmp_path):
     read(make(tmp_path, is_inside=False))
-    assert "no backup" in backup_warnings(tmp_path, replaces_etcd=True)[0]
+    assert "no backup" in backup_warnings(tmp_path)[0]
     sh("rm -r member", tmp_path)
     assert (read(tmp_path), links(tmp_path)) == (b"kept", [])
 
@@ -121,7 +122,7 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
     with pytest.raises(KeyboardInterrupt):
         read(tmp_path)
     assert (read(tmp_path), links(tmp_path)) == (b"kept", NAMES)
-    assert not backup_warnings(tmp_path, replaces_etcd=True)
+    assert not backup_warnings(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -130,6 +131,9 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
         ("mkdir b; cp -r old/member b", "whose data are not here"),
         ("mv old b; rm -r b/member; mv new/member b", "other data in the folder"),
         ("mv old b; rm -r b/member b/state-1/log-owner; mv new/member b", "other data in the folder"),
+        (f"mkdir b old/{HOME}; cp -r old/member b", "whose data are not here"),
+        ("cp -rL new b; for f in b/log/*.wal; do echo >> $f; done", "other data in the folder"),
+        ("mv old b; rm -r b/member b/log; mv new/member b", "other data in the folder"),
         ("mv new b; seq 100 > b/member/snap/db", "not this member's database"),
     ],
 )
@@ -144,3 +148,18 @@ def test_two_directories_cannot_share_the_folder(tmp_path):
     sh("mkdir b; ln -s ../a/member b", tmp_path)
     with DataDirectory(make(tmp_path / "a"), DiskEngines()), pytest.raises(DataDirectoryLockedError):
         read(tmp_path / "b")
+
+
+def test_empty_folders_may_be_made_in_advance(tmp_path):
+    sh("mkdir -p member/snap member/wal", tmp_path)
+    assert read(make(tmp_path)) == b"kept"
+
+
+def test_a_running_member_does_not_write_into_a_folder_that_has_replaced_its_own(tmp_path, monkeypatch):
+    monkeypatch.setattr(wal, "PLACE_CHECK_S", 0.0)
+    make(tmp_path / "restored")
+    with DataDirectory(make(tmp_path / "a"), DiskEngines()) as data, closing(data.open()) as opened:
+        sh("mkdir old; mv a/member old; mv restored/member a", tmp_path)
+        with pytest.raises(StorageError, match="was replaced while the member ran"):
+            opened.log_engine.write(opened.log_engine.batch())
+    assert read(tmp_path / "a") == read(tmp_path / "old") == b"kept"
