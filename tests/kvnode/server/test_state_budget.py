@@ -294,6 +294,21 @@ async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(
     await until(lambda: site.budget.plan == usual)
 
 
+async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(site, monkeypatch):
+    monkeypatch.setattr(state_memory, "plan_for", small_plan)
+    usual = small_plan(LIMIT_BYTES)
+    await site.start()
+    await site.fill(usual.warning + 10_000)
+    job, raised = site.member._state_memory, small_plan(LIMIT_BYTES, 100_000)
+    job._plan_of(LIMIT_BYTES, raised.data, 100_000)
+    assert site.budget.plan == job._plan_of(LIMIT_BYTES, usual.data, 0) == raised
+    await site.ask(pb.CompactionRequest(revision=await site.delete(b"/"), physical=True))
+    site.store.pruned_bytes = usual.data  # as just before the end of a long compaction
+    site.member.memory.inherit(100_000)
+    job._measure()
+    assert site.budget.plan == raised
+
+
 async def test_a_job_sleeps_until_a_change_gives_it_work(site):
     await site.start()
     looks, state = [], site.member.state

@@ -47,7 +47,7 @@ class Quotas:
         while True:
             # After a restore, writes wait for the count.
             pause_s = LOOK_S / 10 if self._state.applier.quotas.uncounted else LOOK_S
-            await self._state.sleep(pause_s, self._has_quotas)
+            await self._state.sleep(pause_s, self._has_quotas)  # ``_lacks_count`` is too slow for each batch
             puts = operations.puts
             while self._has_to_count():
                 # More than clients have added meanwhile, or the count might never reach the last key.

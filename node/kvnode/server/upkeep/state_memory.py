@@ -19,6 +19,7 @@ from kvnode.server.memory import MemoryBudget
 from kvnode.server.memory_plan import Plan, largest_process, plan_for
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError, StatusCode
+from kvnode.storage.seal import FIRST_REVISION
 
 __all__ = ["RealRoom", "StateMemory"]
 
@@ -30,8 +31,8 @@ WARN_S: Final = 300.0
 QUIET_BYTES: Final = 16 * 1024
 QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
-#: Asks for the data's row too.  0.4.0 ignores this, and understands only an answer without that row.
-_WITH_DATA: Final = b"rows"
+#: Asks for all arguments of ``_plan_of``.  0.4.0 ignores this, and understands only the first.
+_WITH_ROWS: Final = b"rows"
 #: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
 _OLD_BUFFERS_BYTES: Final = 22 * 2**20
 #: The cache of 0.4.0 doesn't shrink as the data grows.  It is as large as the spare row, up to this size.
@@ -89,8 +90,7 @@ class StateMemory:
         self._refreshed_s = self._warned_s = -math.inf
         self._warned = (False, False)
         self._is_new_cluster = is_new_cluster
-        #: The store that ``_follow_store`` has seen last.  A reference would keep it in memory.
-        self._store_id = 0
+        self._has_opened = False
         state.applier.store.resize_cache(memory.cache_bytes)
         self._unseen_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -141,16 +141,21 @@ class StateMemory:
             log.info("the memory limit has changed to %d MiB", memory.container_bytes >> 20)
             self._take_plan()
 
-    def _follow_store(self) -> None:
-        """Let a store that opens fuller than a guard allows keep its room, for as long as it needs it."""
+    def _inherit(self, told_bytes: int = 0) -> None:
+        """Let a store that opens fuller than a guard allows keep its room, for as long as it needs it.
+
+        ``told_bytes`` is what another member has inherited.
+        """
         memory, store, needed_bytes = self._memory, self._state.applier.store, self._budget.needed_bytes
-        usual, inherited_bytes = plan_for(memory.data_plan.limit), memory.inherited_bytes
-        if id(store) != self._store_id:
-            self._store_id = id(store)
-            if needed_bytes > (usual.capacity if self._is_new_cluster else usual.data):
+        usual, inherited_bytes = plan_for(memory.data_plan.limit), max(memory.inherited_bytes, told_bytes)
+        if not self._has_opened:
+            self._has_opened = True
+            # Only in a store that always had a guard is a used spare surely the result of a flood.
+            was_guarded = self._is_new_cluster and store.rolling.since_revision <= FIRST_REVISION
+            if needed_bytes > (usual.capacity if was_guarded else usual.data):
                 inherited_bytes = needed_bytes
-        if inherited_bytes:
-            packed_bytes = store.index.live_bytes + store.index.deleted_bytes
+        if inherited_bytes and not store.is_unloaded:
+            packed_bytes = store.index.live_bytes + store.index.deleted_bytes + store.pruned_bytes
             inherited_bytes = min(inherited_bytes, packed_bytes) if needed_bytes > usual.warning else 0
         if inherited_bytes != memory.inherited_bytes:
             memory.inherit(inherited_bytes)
@@ -165,7 +170,7 @@ class StateMemory:
 
     async def _answer(self, payload: bytes) -> bytes:
         self._follow_limit()
-        if payload != _WITH_DATA:
+        if payload != _WITH_ROWS:
             return b"%d" % self._own.limit
         return b"%d %d %d" % (self._own.limit, self._own.data, self._memory.inherited_bytes)
 
@@ -175,20 +180,29 @@ class StateMemory:
 
     async def _ask(self, member_id: int) -> None:
         try:
-            answer = await self._transport.call(member_id, _METHOD, _WITH_DATA, REFRESH_S)
+            answer = await self._transport.call(member_id, _METHOD, _WITH_ROWS, REFRESH_S)
         except KvError as error:
             if error.code is not StatusCode.UNKNOWN:
                 return
             self._plans[member_id] = None
         else:
-            self._plans[member_id] = _plan_of(*map(int, answer.split()))
+            self._plans[member_id] = self._plan_of(*map(int, answer.split()))
         if self._find_smallest():
             self._memory.has_changed.set()
+
+    def _plan_of(self, limit_bytes: int, data_bytes: int = 0, inherited_bytes: int = 0, *_: int) -> Plan:
+        """Take a member's answer, and return its plan.  All members share an inheritance, also new ones."""
+        told = plan_for(limit_bytes, inherited_bytes)
+        if not data_bytes:
+            return _with_data(told, told.data - min(told.spare, _OLD_CACHE_BYTES) - _OLD_BUFFERS_BYTES)
+        self._inherit(inherited_bytes)
+        plan = plan_for(limit_bytes, max(inherited_bytes, self._memory.inherited_bytes))
+        return plan if data_bytes == told.data else _with_data(plan, data_bytes)
 
     def _measure(self) -> None:
         budget, memory = self._budget, self._memory
         budget.measure()
-        self._follow_store()
+        self._inherit()
         # While the data's row is lowered, freed memory that the allocator keeps must not count.
         used_bytes = memory.process.measure(self._own.crowded if self._own == self._real.plan else 0)
         store = self._state.applier.store
@@ -234,14 +248,6 @@ class StateMemory:
         elif any(self._warned) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
             log.info("the data has enough memory again")
             self._warned = level
-
-
-def _plan_of(limit_bytes: int, data_bytes: int | None = None, inherited_bytes: int = 0, *_: int) -> Plan:
-    """Return a member's plan from its answer.  0.4.0 tells only its limit."""
-    plan = plan_for(limit_bytes, inherited_bytes)
-    if data_bytes is None:
-        data_bytes = plan.data - min(plan.spare, _OLD_CACHE_BYTES) - _OLD_BUFFERS_BYTES
-    return _with_data(plan, data_bytes)
 
 
 def _with_data(plan: Plan, data_bytes: int) -> Plan:
