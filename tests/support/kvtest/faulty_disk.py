@@ -13,6 +13,7 @@ from pathlib import Path
 from kvnode.cli import main
 from kvnode.server.upkeep.disk import RESERVE_BYTES, Disk
 from kvnode.storage.errors import StorageError, StorageFullError
+from kvnode.storage.layout import HOME
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.wal import WalEngine
 
@@ -48,11 +49,15 @@ def heal(data_dir: Path) -> None:
         data_dir.with_suffix(suffix).unlink(missing_ok=True)
 
 
+def _data_dir(engine: LevelDbEngine | WalEngine) -> Path:
+    return Path(str(Path(engine.path).parent).removesuffix(HOME))
+
+
 def _write(engine: LevelDbEngine | WalEngine, batch: object, *, sync: bool = False) -> None:
     """Replaces ``write`` of both engines."""
     if sync:
         _meet_faults(engine)
-    if Path(engine.path).parent.with_suffix(".full").exists():
+    if _data_dir(engine).with_suffix(".full").exists():
         engine._failure = "No space left on device"
         raise StorageFullError(engine.path, engine._failure)
     if isinstance(engine, WalEngine):
@@ -73,10 +78,10 @@ _PLAIN_SYNC = LevelDbEngine.sync
 
 def _meet_faults(engine: LevelDbEngine | WalEngine) -> None:
     path = Path(engine.path)
-    stalling = path.parent.with_suffix(".stall")
+    stalling = _data_dir(engine).with_suffix(".stall")
     while stalling.exists():
         time.sleep(0.02)
-    failing = path.parent.with_suffix(".fail-sync")
+    failing = _data_dir(engine).with_suffix(".fail-sync")
     if failing.exists() and path.name.startswith(failing.read_text()):
         print(f"sync of {path.name} fails", file=sys.stderr, flush=True)
         engine._failure = "sync failed: injected"
