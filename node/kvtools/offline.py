@@ -144,12 +144,14 @@ def restore_snapshot(
     wal_dir: Path | None = None,
     checks_hash: bool = True,
     like_etcdutl: bool = False,
+    in_member_folder: bool = True,
     warn: Warn = logger.warning,
 ) -> RestoredSnapshot:
     """Create the data directory of member ``name`` in a new cluster, with the data of a snapshot.
 
     The snapshot may be etcd's.  With ``checks_hash=False``, the SHA-256 at its end may be wrong.
-    With ``like_etcdutl``, it gets a placeholder for etcd's database.
+    With ``like_etcdutl``, it gets a placeholder for etcd's database.  Without ``in_member_folder``, it
+    has the layout of version 0.4.0.
 
     Raises:
         ValueError: The arguments contradict each other.
@@ -185,12 +187,15 @@ def restore_snapshot(
             wal_dir=wal_dir,
             checks_hash=checks_hash,
         )
-        with DataDirectory(data_dir, DiskEngines()) as directory:
-            directory.use_member_folder()
+        warnings = list(result.warnings)
+        if in_member_folder:
+            with DataDirectory(data_dir, DiskEngines()) as directory:
+                directory.use_member_folder()
+                make_member_folder(directory.path, with_database=like_etcdutl)
+                warnings += backup_warnings(directory.path)
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
-    make_member_folder(Path(data_dir), with_database=like_etcdutl)
-    for warning in (*result.warnings, *backup_warnings(Path(data_dir))):
+    for warning in warnings:
         warn(warning)
     return RestoredSnapshot(
         data_dir=data_dir,

@@ -69,6 +69,7 @@ class RestoreArguments:
             "initial_cluster_token": self.initial_cluster_token,
             "bump_revision": self.bump_revision,
             "is_marked_compacted": self.bump_revision > 0,
+            "in_member_folder": False,  # The member may run 0.4.0, which can't delete a state there.
         }
 
 

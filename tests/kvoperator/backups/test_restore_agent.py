@@ -202,6 +202,7 @@ async def test_one_setting_serves_the_first_day_and_each_disaster(
     for life in range(3):
         site.password = f"new-{life}"
         assert site.newest(**MANAGED)["revision"] > seen
+        assert not (site.member.data_dir / "state-1").is_symlink(), "the member may run 0.4.0"
         async with site.serving() as client:
             assert await value(client) == b"%d" % min(life, 1)
             with pytest.raises(CompactedError):
