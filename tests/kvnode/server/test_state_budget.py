@@ -289,7 +289,7 @@ async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(
     if is_old:
         (site.directory / "new-cluster").resolve().unlink()
     await site.start()
-    assert (await site.flood(lambda number: puts(b"/more/", number)) > 20) == inherits
+    assert (await site.flood(lambda number: puts(b"/more/", number)) > 10) == inherits
     await site.ask(pb.CompactionRequest(revision=await site.delete(b"/")))
     await until(lambda: site.budget.plan == usual)
 

@@ -142,5 +142,7 @@ def used_mib(member: MemberProcess) -> int:
 
 def small_plan(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
     """A plan that few keys fill: 512 KiB and a spare of 128 KiB for a limit of 128 MiB."""
-    plan = plan_for(limit_bytes)._replace(data=(limit_bytes >> 8) + inherited_bytes, spare=limit_bytes >> 10)
+    plan = plan_for(limit_bytes)._replace(
+        data=(limit_bytes >> 8) + min(inherited_bytes, limit_bytes >> 9), spare=limit_bytes >> 10
+    )
     return plan._replace(program=plan.program + limit_bytes - plan.limit)

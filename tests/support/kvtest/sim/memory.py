@@ -29,7 +29,9 @@ _UNMEASURED_FLOODS = 10
 
 def _is_overfull(process: "Process") -> bool:
     """Whether the live keys alone, which no compaction frees, exceed every member's capacity."""
-    return footprint_of(process.applier).keys > small_plan(max(LIMITS)).capacity
+    """Writes that piled up may exceed the capacity.  A member that starts with them gets more room."""
+    plan = small_plan(max(LIMITS), process.member.memory.inherited_bytes)
+    return footprint_of(process.applier).keys > plan.capacity
 
 
 class _Call(Call):
