@@ -19,7 +19,6 @@ _KNOWN = {
         "the restored member has forgotten its votes and the writes that it has confirmed",
         ("exits", ["later", "later"]),
     ),
-    "old files copied over the data": ("the files of two moments don't make one state", "exits"),
 }
 
 
