@@ -13,7 +13,6 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from os.path import realpath
 from pathlib import Path
-from typing import Final
 
 from kvnode.apply.history import History
 from kvnode.apply.levels import ClusterLevel
@@ -26,7 +25,7 @@ from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.mvcc.revision import MAX_COPIED_REVISION, MAX_RAISED_REVISION
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
 from kvnode.raft.types import MemberId
-from kvnode.storage.data_dir import DataDirectory, EngineFactory, Identity
+from kvnode.storage.data_dir import HARMLESS_NAMES, DataDirectory, EngineFactory, Identity
 from kvnode.storage.engine import Engine, WriteBatch
 from kvnode.storage.errors import StorageError
 from kvnode.storage.keyspace import (
@@ -41,9 +40,6 @@ from kvnode.storage.snapshots import SnapshotSource
 from kvnode.storage.wal import segment_files
 
 __all__ = ["RestoreResult", "RestoreTargetError", "restore"]
-
-#: What mkfs creates at the root of a volume, and what a member leaves besides its data.
-_HARMLESS: Final = frozenset({"lost+found", "lock", "fixtures", "crash-report"})
 
 
 class RestoreTargetError(StorageError):
@@ -207,7 +203,7 @@ def _refuse_used(target: Path, wal_dir: Path | None) -> None:
         for path in sorted(target.iterdir()):
             holds_wal_dir = wal_dir is not None and Path(realpath(wal_dir)).is_relative_to(realpath(path))
             if (
-                path.name not in _HARMLESS
+                path.name not in HARMLESS_NAMES
                 and not holds_wal_dir
                 and not (is_own_link(path) and not path.exists())
             ):

@@ -74,6 +74,7 @@ from kvnode.storage.wal_note import NOTE
 from kvnode.system import lock_file
 
 __all__ = [
+    "HARMLESS_NAMES",
     "DataDirectory",
     "DataDirectoryDamagedError",
     "DataDirectoryError",
@@ -95,8 +96,8 @@ _LEVELED_VERSION: Final = 5
 _READABLE_VERSIONS: Final = (3, 4, 5)
 _LOCK: Final = "lock"
 _RESTORING: Final = "restoring"
-#: With certificates that the member made for itself, and what mkfs creates at the root of a volume.
-_KNOWN_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, "fixtures", "lost+found"})
+#: What a member leaves besides its data, such as its own certificates, and what mkfs creates on a volume.
+HARMLESS_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, "fixtures", "lost+found"})
 #: The files of a state database whose creation was interrupted.
 _UNFINISHED_STATE: Final = re.compile(
     r"LOCK|LOG(\.old)?|CURRENT|synced|hole\.tmp|MANIFEST-[0-9]+|[0-9]+\.(log|dbtmp)"
@@ -264,7 +265,8 @@ class DataDirectory:
         return [
             path
             for path in sorted(self.path.iterdir())
-            if path.name not in _KNOWN_NAMES and not layout.is_data(path.name.removesuffix(TEMPORARY_SUFFIX))
+            if path.name not in HARMLESS_NAMES
+            and not layout.is_data(path.name.removesuffix(TEMPORARY_SUFFIX))
         ]
 
     def check(self) -> Identity | None:
