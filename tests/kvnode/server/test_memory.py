@@ -70,6 +70,12 @@ def test_the_plan_has_room_for_the_keys_with_which_version_0_3_died(limit_mib: i
     assert plan.clients >= plan_for(128 << 20).clients
 
 
+@pytest.mark.parametrize(("limit_mib", "held_mib"), [(128, 44), (256, 156), (512, 357), (1024, 770)])
+def test_nothing_is_refused_with_the_data_that_version_0_3_could_keep(limit_mib: int, held_mib: int) -> None:
+    """Measured with long keys: at its death, and at 96, 90 and 87 % of the limit."""
+    assert plan_for(limit_mib << 20).data >= held_mib << 20
+
+
 def test_light_clients_overdraw_a_full_account_by_less_than_one_reserve() -> None:
     account = MemoryBudget(2**28).requests
     account.add_for((b"heavy",), account.limit_bytes)
