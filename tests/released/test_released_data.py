@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kvnode.storage.data_dir import DataDirectory, DataDirectoryForeignError
+from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
+from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.inspection import inspect
 from kvnode.storage.layout import HOME
 from kvnode.storage.seal import read_seal

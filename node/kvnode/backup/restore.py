@@ -25,9 +25,10 @@ from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.mvcc.revision import MAX_COPIED_REVISION, MAX_RAISED_REVISION
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
 from kvnode.raft.types import MemberId
-from kvnode.storage.data_dir import HARMLESS_NAMES, DataDirectory, EngineFactory, Identity
+from kvnode.storage.data_dir import HARMLESS_NAMES, DataDirectory, EngineFactory
 from kvnode.storage.engine import Engine, WriteBatch
 from kvnode.storage.errors import StorageError
+from kvnode.storage.identity import Identity
 from kvnode.storage.keyspace import (
     ALARM_PREFIX,
     MEMBER_PREFIX,

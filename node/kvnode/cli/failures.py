@@ -6,13 +6,14 @@ from typing import NamedTuple
 from kvnode.net.tls import CertificateError
 from kvnode.rpc.listen import ListenError
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.storage.data_dir import (
+from kvnode.storage.errors import (
     DataDirectoryDamagedError,
     DataDirectoryForeignError,
     DataDirectoryLostError,
     DataDirectoryRemovedError,
+    StorageCorruptError,
+    StorageError,
 )
-from kvnode.storage.errors import StorageCorruptError, StorageError
 
 __all__ = ["Failure", "ListenFlagError", "explain"]
 

@@ -56,9 +56,10 @@ from kvnode.server.upkeep.quotas import Quotas
 from kvnode.server.upkeep.saved_index import SavedIndex
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.server.upkeep.state_memory import StateMemory
-from kvnode.storage.data_dir import DataDirectory, Identity, OpenData, is_of_new_cluster
+from kvnode.storage.data_dir import DataDirectory, OpenData, is_of_new_cluster
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import StorageCorruptError
+from kvnode.storage.identity import Identity
 from kvnode.storage.seal import discard_unsealed
 
 __all__ = ["Member"]

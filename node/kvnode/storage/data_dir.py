@@ -24,15 +24,12 @@ A snapshot is received into a new generation while the old one stays in use.  On
 switches to the new one.  The next start deletes all generations that the log does not name.
 """
 
-import json
 import os
 import re
 import shutil
 import time
-import zlib
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -48,7 +45,22 @@ from kvnode.storage.directories import (
     write_file,
 )
 from kvnode.storage.engine import Engine, LogEngine
-from kvnode.storage.errors import DAMAGE_ERRORS, StorageCorruptError, StorageError
+from kvnode.storage.errors import (
+    DataDirectoryDamagedError,
+    DataDirectoryError,
+    DataDirectoryForeignError,
+    DataDirectoryLockedError,
+    DataDirectoryLostError,
+    DataDirectoryRemovedError,
+    StorageCorruptError,
+)
+from kvnode.storage.identity import (
+    LEVELED_VERSION,
+    Identity,
+    encode_identity,
+    raise_format_version,
+    read_identity,
+)
 from kvnode.storage.keyspace import LOG_FORMAT
 from kvnode.storage.layout import FOUNDED, IDENTITY, LOG, NEW_CLUSTER, REMOVED, STATE_PREFIX
 from kvnode.storage.log_owner import (
@@ -76,24 +88,11 @@ from kvnode.system import lock_file
 __all__ = [
     "HARMLESS_NAMES",
     "DataDirectory",
-    "DataDirectoryDamagedError",
-    "DataDirectoryError",
-    "DataDirectoryForeignError",
-    "DataDirectoryLockedError",
-    "DataDirectoryLostError",
-    "DataDirectoryRemovedError",
     "EngineFactory",
-    "Identity",
     "OpenData",
     "is_of_new_cluster",
-    "read_identity",
 ]
 
-#: Version 4 added values that stay in the log.  Version 3 is read, and becomes version 4.
-_FORMAT_VERSION: Final = 4
-#: Version 5 is version 4 in a cluster with a feature level above 0.  The state has the level itself.
-_LEVELED_VERSION: Final = 5
-_READABLE_VERSIONS: Final = (3, 4, 5)
 _LOCK: Final = "lock"
 _RESTORING: Final = "restoring"
 #: What a member leaves besides its data, such as its own certificates, and what mkfs creates on a volume.
@@ -102,41 +101,6 @@ HARMLESS_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, "fixtures", "lost+found"
 _UNFINISHED_STATE: Final = re.compile(
     r"LOCK|LOG(\.old)?|CURRENT|synced|hole\.tmp|MANIFEST-[0-9]+|[0-9]+\.(log|dbtmp)"
 )
-
-
-class DataDirectoryError(StorageError):
-    """The directory can't be used."""
-
-
-class DataDirectoryLockedError(DataDirectoryError):
-    """Another process uses the directory."""
-
-
-class DataDirectoryForeignError(DataDirectoryError):
-    """The directory belongs to another cluster or member, to etcd, or to another log."""
-
-
-class DataDirectoryRemovedError(DataDirectoryError):
-    """The member of this directory was removed from its cluster."""
-
-
-class DataDirectoryLostError(DataDirectoryError):
-    """The identity exists, but its log or its state is missing."""
-
-
-class DataDirectoryDamagedError(DataDirectoryError):
-    """The identity can't be read, or the data are incomplete."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
-    """The member that the data belong to.  Both IDs are 64-bit and not 0."""
-
-    cluster_id: int
-    member_id: int
-
-    def __str__(self) -> str:
-        return f"member {self.member_id:x} of cluster {self.cluster_id:x}"
 
 
 class EngineFactory(Protocol):
@@ -360,7 +324,7 @@ class DataDirectory:
                 if is_new_cluster:
                     self._write(NEW_CLUSTER, b"0.4.0 or later\n")
                 self.record_founded(int(time.time()))
-                self._write(IDENTITY, _encode_identity(identity))
+                self._write(IDENTITY, encode_identity(identity))
             except BaseException:
                 state.close()
                 raise
@@ -388,7 +352,7 @@ class DataDirectory:
             generation = log.state_generation
             owner = self._check_pair(identity, log, log_engine)
             self.delete_other_generations(generation)
-            self._write_format_version()
+            raise_format_version(self.path)
             state = self._engines.state(self.state_path(generation), create=False, log=log_engine)
             try:
                 check_position(log, state, log_path)
@@ -445,14 +409,7 @@ class DataDirectory:
 
     def shut_out_level_0(self) -> None:
         """Keep version 0.1.0 from opening this directory: it would skip commands that it doesn't know."""
-        self._write_format_version(_LEVELED_VERSION)
-
-    def _write_format_version(self, version: int = _FORMAT_VERSION) -> None:
-        """Raise the format version, because earlier programs would misread what this one writes."""
-        file = self._place(IDENTITY)
-        identity = read_identity(self.path)
-        if identity is not None and json.loads(file.read_bytes())["format_version"] < version:
-            write_file(file, _encode_identity(identity, version))
+        raise_format_version(self.path, LEVELED_VERSION)
 
     def delete_databases(self) -> None:
         """Delete the databases of an interrupted first start or restore, and no file beside them."""
@@ -588,24 +545,6 @@ def is_of_new_cluster(path: Path) -> bool:
     return os.path.exists(layout.place(path, NEW_CLUSTER))
 
 
-def read_identity(path: Path) -> Identity | None:
-    """Return the identity in a directory; None if no member has completed it.  Needs no lock.
-
-    Raises:
-        DataDirectoryDamagedError: The file is damaged.
-        DataDirectoryError: It can't be read for another reason.
-    """
-    file = path / IDENTITY
-    try:
-        text = layout.place(path, IDENTITY).read_bytes()
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        kind = DataDirectoryDamagedError if error.errno in DAMAGE_ERRORS else DataDirectoryError
-        raise kind(str(file), f"can't be read: {error.strerror}") from error
-    return _decode_identity(file, text)
-
-
 def _identity_of(owner: LogOwner) -> Identity:
     return Identity(cluster_id=owner.cluster_id, member_id=owner.member_id)
 
@@ -627,33 +566,3 @@ def _lock(path: Path, name: str, flags: int) -> int:
             raise DataDirectoryLockedError(str(path), "another process uses this directory") from error
         raise DataDirectoryError(str(path), f"can't be locked: {error.strerror}") from error
     return descriptor
-
-
-def _encode_identity(identity: Identity, version: int = _FORMAT_VERSION) -> bytes:
-    fields = {
-        "format_version": version,
-        "cluster_id": f"{identity.cluster_id:016x}",
-        "member_id": f"{identity.member_id:016x}",
-    }
-    return json.dumps(fields | {"checksum": _checksum(fields)}, indent=2).encode() + b"\n"
-
-
-def _decode_identity(file: Path, text: bytes) -> Identity:
-    try:
-        fields = json.loads(text)
-        checksum = fields.pop("checksum")
-        if checksum != _checksum(fields):
-            raise DataDirectoryDamagedError(str(file), "the checksum does not match")
-        if fields["format_version"] not in _READABLE_VERSIONS:
-            raise DataDirectoryError(
-                str(file),
-                f"format version {fields['format_version']}; this kvnode reads only"
-                f" {_READABLE_VERSIONS[0]} to {_READABLE_VERSIONS[-1]}",
-            )
-        return Identity(cluster_id=int(fields["cluster_id"], 16), member_id=int(fields["member_id"], 16))
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise DataDirectoryDamagedError(str(file), f"can't be read: {error!r}") from error
-
-
-def _checksum(fields: dict[str, object]) -> str:
-    return f"{zlib.crc32(json.dumps(fields, sort_keys=True).encode()):08x}"

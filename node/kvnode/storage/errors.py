@@ -5,6 +5,7 @@
   ``StorageFullError``        no space: nothing was acknowledged; the engine refuses further writes
   ``StorageClosedError``      the engine was closed, or refuses to write after a failed write
   ``StorageLockedError``      another process has the database open
+  ``DataDirectoryError``      this process may not use the data directory
 ``SnapshotError``             a snapshot stream or file can't be used (see ``snapshots``)
 """
 
@@ -13,6 +14,12 @@ from typing import Final
 
 __all__ = [
     "DAMAGE_ERRORS",
+    "DataDirectoryDamagedError",
+    "DataDirectoryError",
+    "DataDirectoryForeignError",
+    "DataDirectoryLockedError",
+    "DataDirectoryLostError",
+    "DataDirectoryRemovedError",
     "SnapshotError",
     "StorageClosedError",
     "StorageCorruptError",
@@ -57,6 +64,30 @@ class StorageClosedError(StorageError):
 
 class StorageLockedError(StorageError):
     """Another process has the database open."""
+
+
+class DataDirectoryError(StorageError):
+    """The directory can't be used."""
+
+
+class DataDirectoryLockedError(DataDirectoryError):
+    """Another process uses the directory."""
+
+
+class DataDirectoryForeignError(DataDirectoryError):
+    """The directory belongs to another cluster or member, to etcd, or to another log."""
+
+
+class DataDirectoryRemovedError(DataDirectoryError):
+    """The member of this directory was removed from its cluster."""
+
+
+class DataDirectoryLostError(DataDirectoryError):
+    """The identity exists, but its log or its state is missing."""
+
+
+class DataDirectoryDamagedError(DataDirectoryError):
+    """The identity can't be read, or the data are incomplete."""
 
 
 class SnapshotError(StorageError):

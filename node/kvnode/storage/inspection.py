@@ -11,8 +11,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kvnode.storage.data_dir import DataDirectoryLostError, EngineFactory, Identity, read_identity
+from kvnode.storage.data_dir import EngineFactory
 from kvnode.storage.engine import Engine
+from kvnode.storage.errors import DataDirectoryLostError
+from kvnode.storage.identity import Identity, read_identity
 from kvnode.storage.layout import LOG, STATE_PREFIX, place
 from kvnode.storage.leveldb_copy import copy_database
 from kvnode.storage.log_store import StoredLog

@@ -16,13 +16,13 @@ from kvnode.config.urls import parse_urls
 from kvnode.net.tls import CertificateError
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.storage.data_dir import (
+from kvnode.storage.errors import (
     DataDirectoryForeignError,
     DataDirectoryLockedError,
     DataDirectoryLostError,
     DataDirectoryRemovedError,
+    StorageCorruptError,
 )
-from kvnode.storage.errors import StorageCorruptError
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.members.served_member import Client
 from kvtest.ports import free_port

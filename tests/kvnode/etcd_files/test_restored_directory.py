@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from kvclient.sync import Client
 from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
-from kvnode.storage.data_dir import DataDirectoryForeignError, read_identity
+from kvnode.storage.errors import DataDirectoryForeignError
+from kvnode.storage.identity import read_identity
 from kvtest.etcd_versions import Etcd, etcdctl
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S

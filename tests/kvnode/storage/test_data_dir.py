@@ -12,19 +12,20 @@ from pathlib import Path
 import pytest
 from kvnode.raft.storage import genesis
 from kvnode.raft.types import ConfState, Entry, EntryKind, HardState, MemberId, SnapshotMetadata
-from kvnode.storage.data_dir import (
-    DataDirectory,
+from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.engine import Engine, LogEngine
+from kvnode.storage.engines import DiskEngines
+from kvnode.storage.errors import (
     DataDirectoryDamagedError,
     DataDirectoryError,
     DataDirectoryForeignError,
     DataDirectoryLockedError,
     DataDirectoryLostError,
     DataDirectoryRemovedError,
-    Identity,
+    StorageCorruptError,
+    StorageError,
 )
-from kvnode.storage.engine import Engine, LogEngine
-from kvnode.storage.engines import DiskEngines
-from kvnode.storage.errors import StorageCorruptError, StorageError
+from kvnode.storage.identity import Identity, _checksum
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.wal import WalEngine
 from kvtest.waiting import DEADLINE_S
@@ -318,10 +319,8 @@ def test_a_path_that_is_a_file_is_an_error_with_its_reason(tmp_path: Path) -> No
 
 
 def test_an_unknown_format_version_is_refused_without_touching_it(made: Path) -> None:
-    from kvnode.storage import data_dir
-
     fields = {"format_version": 6, "cluster_id": "c1", "member_id": "a1"}
-    text = json.dumps(fields | {"checksum": data_dir._checksum(fields)})
+    text = json.dumps(fields | {"checksum": _checksum(fields)})
     (made / "identity.json").write_text(text)
     with (
         lock(made) as directory,
@@ -338,10 +337,8 @@ def test_a_copy_of_a_directory_keeps_the_time_when_its_member_was_created(made: 
 
 
 def test_an_upgrade_from_0_1_0_does_not_make_a_member_look_new(made: Path) -> None:
-    from kvnode.storage import data_dir
-
     fields = {"format_version": 3, "cluster_id": "c1", "member_id": "a1"}
-    (made / "identity.json").write_text(json.dumps(fields | {"checksum": data_dir._checksum(fields)}))
+    (made / "identity.json").write_text(json.dumps(fields | {"checksum": _checksum(fields)}))
     (made / "founded").unlink(missing_ok=True)
     with lock(made) as directory:
         directory.open().close()

@@ -9,14 +9,10 @@ from contextlib import closing
 import pytest
 from kvnode.raft.storage import genesis
 from kvnode.storage import layout, wal
-from kvnode.storage.data_dir import (
-    DataDirectory,
-    DataDirectoryForeignError,
-    DataDirectoryLockedError,
-    Identity,
-)
+from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
-from kvnode.storage.errors import StorageError
+from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLockedError, StorageError
+from kvnode.storage.identity import Identity
 from kvnode.storage.inspection import inspect
 from kvnode.storage.layout import HOME
 from kvnode.storage.member_folder import backup_warnings, make_member_folder

@@ -10,9 +10,10 @@ from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.raft.storage import genesis
 from kvnode.server.cluster.ids import cluster_id, founding_member_ids
 from kvnode.storage import wal, wal_format
-from kvnode.storage.data_dir import DataDirectory, Identity
+from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
+from kvnode.storage.identity import Identity
 from kvnode.storage.seal import seal_record
 
 __all__ = ["create_aged", "first_count"]

@@ -24,7 +24,7 @@ from kvclient import KvClientError
 from kvclient.aio import Client
 from kvclient.keys import everything, prefix
 from kvclient.txn import op_delete, op_put
-from kvnode.storage.data_dir import read_identity
+from kvnode.storage.identity import read_identity
 from kvtest import forks
 from kvtest.chaos.disks import KINDS, TOOLS, Disk, cut_power
 from kvtest.chaos.network import missing_tools, start_inside
