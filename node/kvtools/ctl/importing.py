@@ -20,7 +20,8 @@ from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.snapshot import progress
-from kvtools.keyfiles.entries import YAML_START, BadFileError, Encoding, Entry, Format, Nulls, joined
+from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, joined
+from kvtools.keyfiles.export import begins_like_export
 from kvtools.keyfiles.reading import SortedEntries, format_of, read_entries
 
 __all__ = ["import_"]
@@ -168,8 +169,7 @@ class _Doubling:
 
     def looking_at(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         for number, piece in enumerate(pieces):
-            # Without zeros, UTF-16 and UTF-32 match too.
-            self._is_export |= not number and YAML_START.strip().encode() in piece.replace(b"\0", b"")
+            self._is_export |= not number and begins_like_export(piece)
             yield piece
 
     def add(self, name: bytes) -> None:
@@ -178,7 +178,7 @@ class _Doubling:
             self._first_names.append(name)
 
     def check(self, file_name: str, prefix: str) -> None:
-        """Refuse what is surely an export.  Any other file may be meant so, and 0.4.0 imported it."""
+        """Refuse an export.  Any other file may be meant so, and 0.4.0 imported it."""
         doubled = as_text(joined(as_bytes(self._under), self._folder))
         if self._has_other_names or not self._first_names or prefix.startswith(doubled):
             return

@@ -14,7 +14,7 @@ from kvtools.backup.rollback.sources import read_prefix
 from kvtools.keyfiles.entries import BINARY, YAML_END, YAML_START, Format, to_string
 from kvtools.keyfiles.nesting import Tree, nest
 
-__all__ = ["Encoder", "NestingEncoder", "export_keys", "present_revision"]
+__all__ = ["Encoder", "NestingEncoder", "begins_like_export", "export_keys", "present_revision"]
 
 #: JSON allows these in a string, but YAML doesn't, or editors hide or replace them.
 _INVISIBLE: Final = re.compile(r"[\x7f-\xa0\u200b\u2028-\u202e\u2066-\u2069\ufeff\ufffe\uffff]")
@@ -24,6 +24,8 @@ _PLAIN: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)$)[a-z/][\w
 _UNFIT_FOR_BLOCK: Final = re.compile(r"\A\s| $|\n\n\Z", re.MULTILINE)
 #: YAML parsers look only 1024 bytes ahead for a key's colon, and a character has up to four.
 _SIMPLE_KEY_CHARACTERS: Final = 250
+#: A byte order mark may come first, and the last line may be cut.
+_JSON_EXPORT: Final = re.compile(rb'[\x80-\xff]*\{\n(?:  ".*",?\n)*+(?:\}\n*|  ".*| *)')
 #: A nested file has these without quotes.  Programs that rewrite the file keep them as they are.
 _LITERAL: Final = re.compile(rb"true|false|\{\}|\[\]|0|-?[1-9]\d{0,14}|-?(0|[1-9]\d{0,8})\.\d{0,3}[1-9]")
 
@@ -100,6 +102,12 @@ class NestingEncoder(Encoder):
         return (
             _json_tree(tree) + "\n" if self._is_json else YAML_START + _yaml_tree(tree) + YAML_END
         ).encode()
+
+
+def begins_like_export(start: bytes) -> bool:
+    """JSON has no comment that says so.  There, each line must be as ``Encoder`` writes it."""
+    text = start.replace(b"\0", b"")  # so that UTF-16 and UTF-32 match too
+    return YAML_START.strip().encode() in text or bool(_JSON_EXPORT.fullmatch(text.replace(b"\r", b"")))
 
 
 def _json_tree(tree: Tree) -> str:

@@ -185,16 +185,22 @@ def test_a_file_comes_back_and_no_prefix_doubles(kv, kvctl, tmp_path: Path, name
     assert kvctl("import", str(file), *under, f"--prefix={name}/{name}/").code == 0
 
 
-def test_an_export_does_not_double_its_prefix_in_an_empty_cluster(kv, kvctl, tmp_path: Path) -> None:
-    kv.put("moved/color", "blue")
-    kvctl("export", "moved/", file := str(tmp_path / "keys.yaml"))
+@pytest.mark.parametrize("name", ["keys.json", "keys.yaml"])
+@pytest.mark.parametrize(("encoding", "newline", "size"), [("utf-8", "\n", 4), ("utf-16", "\r\n", 600_000)])
+def test_an_export_does_not_double_its_prefix_in_an_empty_cluster(
+    kv, kvctl, tmp_path, name, encoding, newline, size
+):
+    kv.put("moved/color", "b" * size)
+    kvctl("export", "moved/", file := str(tmp_path / name))
+    Path(file).write_text(Path(file).read_text(), encoding, newline=newline)
     kv.delete("moved/color")
-    assert "Nothing was written" in kvctl("import", file, "--under", "moved/", "--yes").error_text
+    assert "has whole keys" in kvctl("import", file, "--under", "moved/", "--yes").error_text
     assert not contents(kv, "moved")
 
 
-def test_a_file_of_ones_own_may_repeat_the_prefix(kv, kvctl, tmp_path: Path) -> None:
-    (file := tmp_path / "own.yaml").write_text("twice/color: blue\n")
+@pytest.mark.parametrize("name", ["own.json", "own.yaml"])
+def test_a_file_of_ones_own_may_repeat_the_prefix(kv, kvctl, tmp_path: Path, name: str) -> None:
+    (file := tmp_path / name).write_text('{"twice/color": "blue"}')
     kv.put("twice/other", "")
     for _ in "first", "again":
         done = kvctl("import", str(file), "--under", "twice/", "--yes")
