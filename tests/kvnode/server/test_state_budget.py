@@ -300,8 +300,9 @@ async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(
     await site.start()
     await site.fill(usual.warning + 10_000)
     job, raised = site.member._state_memory, small_plan(LIMIT_BYTES, 100_000)
-    job._plan_of(LIMIT_BYTES, raised.data, 100_000)
-    assert site.budget.plan == job._plan_of(LIMIT_BYTES, usual.data, 0) == raised
+    job._take_answer(2, LIMIT_BYTES, raised.data, 100_000)
+    job._take_answer(3, LIMIT_BYTES, usual.data, 0)
+    assert site.budget.plan == job._plans[3] == raised
     await site.ask(pb.CompactionRequest(revision=await site.delete(b"/"), physical=True))
     site.store.pruned_bytes = usual.data  # as just before the end of a long compaction
     site.member.memory.inherit(100_000)

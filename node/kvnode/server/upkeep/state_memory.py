@@ -31,7 +31,7 @@ WARN_S: Final = 300.0
 QUIET_BYTES: Final = 16 * 1024
 QUIET_S: Final = 3.0
 _METHOD: Final = "memory_limit"
-#: Asks for all arguments of ``_plan_of``.  0.4.0 ignores this, and understands only the first.
+#: Asks for all arguments of ``_take_answer``.  0.4.0 ignores this, and understands only the first.
 _WITH_ROWS: Final = b"rows"
 #: The buffers of 0.4.0 don't shrink with its limit, so they take up to this much more.
 _OLD_BUFFERS_BYTES: Final = 22 * 2**20
@@ -186,18 +186,22 @@ class StateMemory:
                 return
             self._plans[member_id] = None
         else:
-            self._plans[member_id] = self._plan_of(*map(int, answer.split()))
+            self._take_answer(member_id, *map(int, answer.split()))
         if self._find_smallest():
             self._memory.has_changed.set()
 
-    def _plan_of(self, limit_bytes: int, data_bytes: int = 0, inherited_bytes: int = 0, *_: int) -> Plan:
-        """Take a member's answer, and return its plan.  All members share an inheritance, also new ones."""
+    def _take_answer(
+        self, member_id: int, limit_bytes: int, data_bytes: int = 0, inherited_bytes: int = 0, *_: int
+    ) -> None:
+        """Note a member's plan.  All members share an inheritance, also new ones."""
         told = plan_for(limit_bytes, inherited_bytes)
-        if not data_bytes:
-            return _with_data(told, told.data - min(told.spare, _OLD_CACHE_BYTES) - _OLD_BUFFERS_BYTES)
-        self._inherit(inherited_bytes)
-        plan = plan_for(limit_bytes, max(inherited_bytes, self._memory.inherited_bytes))
-        return plan if data_bytes == told.data else _with_data(plan, data_bytes)
+        if data_bytes:
+            self._inherit(inherited_bytes)
+            plan = plan_for(limit_bytes, max(inherited_bytes, self._memory.inherited_bytes))
+            self._plans[member_id] = plan if data_bytes == told.data else _with_data(plan, data_bytes)
+        else:
+            extra_bytes = min(told.spare, _OLD_CACHE_BYTES) + _OLD_BUFFERS_BYTES
+            self._plans[member_id] = _with_data(told, told.data - extra_bytes)
 
     def _measure(self) -> None:
         budget, memory = self._budget, self._memory
