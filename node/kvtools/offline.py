@@ -191,7 +191,7 @@ def restore_snapshot(
         if in_member_folder:
             with DataDirectory(data_dir, DiskEngines()) as directory:
                 directory.use_member_folder()
-                make_member_folder(directory.path, with_database=like_etcdutl)
+                make_member_folder(directory.path, as_etcd=like_etcdutl)
                 warnings += backup_warnings(directory.path)
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error

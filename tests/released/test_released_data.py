@@ -3,6 +3,8 @@
 ``kvtest.released.data`` makes the archives. Never make those of an old release again to get a test to pass.
 """
 
+import re
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -112,3 +114,25 @@ def test_data_in_the_folder_member_go_back_to_040_and_forward_again(member, tmp_
             call("KV/Put", key=b"app/written", value=b"x" * 10_000)
         expected = contents(member)
     assert (member.data_dir / HOME / "state-1/CURRENT").exists()
+
+
+def test_a_member_of_the_operator_has_the_layout_of_040(member):
+    url = "http://m.demo-peers.default.svc:2380"  # A lone member never looks it up.
+    member.flags |= {"peer-domain": "demo-peers.default.svc", "initial-advertise-peer-urls": url}
+    member.flags["initial-cluster"] = f"{NAME}={url}"
+    member.restart()
+    assert (member.data_dir / "state-1/CURRENT").exists()
+    assert not (member.data_dir / "member").exists()
+
+
+def test_the_manuals_step_lets_040_delete_a_state(member, tmp_path):
+    expected = extract("fceea2f9", tmp_path)
+    restore(member)
+    manual = (Path(__file__).parents[2] / "docs/reference/old-versions.md").read_text()
+    (step,) = re.findall(r"`(find .*?)`", manual)
+    for command in released_kvnode("fceea2f9", tmp_path), member.command:
+        member.command = command
+        subprocess.call(step, shell=True, cwd=member.data_dir)  # A second time must do no harm.
+        member.restart()
+        assert (contents(member), (member.data_dir / "state-1").is_symlink()) == (expected, False)
+        member.kill()

@@ -12,7 +12,7 @@ from kvnode.config.settings import InitialClusterState
 __all__ = ["assemble"]
 
 
-def assemble(line: CommandLine) -> NodeConfig:
+def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
     """Return the configuration for a command line.
 
     Raises:
@@ -34,6 +34,7 @@ def assemble(line: CommandLine) -> NodeConfig:
             **values,
             root_password=line.root_password,
             replaces_etcd=line.replaces_etcd,
+            runs_as_etcd=line.replaces_etcd or program == "etcd",
             unprotected=line.unprotected,
         )
     except ConfigError as error:

@@ -55,7 +55,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
             print(_version_text(), end="")
             return ExitCode.OK
         line = with_protections(keep_legacy_paths(line), environment)
-        config = assemble(line)
+        config = assemble(line, os.path.basename(sys.argv[0]))
     except FlagError as error:
         return _fail(f"{error}{permission_advice(error)}", ExitCode.CONFIG, environment)
     # A container without any settings was started by a person who tries the image.

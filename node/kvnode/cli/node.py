@@ -35,6 +35,8 @@ from kvnode.rpc.listen import ListenError
 from kvnode.rpc.stats import RpcStats
 from kvnode.server.errors import ExitCode
 from kvnode.server.memory import MemoryBudget
+from kvnode.storage.member_folder import backup_warnings, make_member_folder
+from kvnode.storage.run_count import count_run
 
 if TYPE_CHECKING:
     from kvnode.rpc.gateway.server import Gateway
@@ -97,6 +99,7 @@ async def run_node(
             await _serve(member, http, grpc, stop, audit, report_start, exit_within)
         finally:
             collector.stop()
+            count_run(config.data_dir)
             await member.stop()
     finally:
         await grpc.stop(0)
@@ -109,19 +112,23 @@ async def start_member(config: NodeConfig, memory: MemoryBudget) -> Member:
     """Open the data, form or join the cluster, and take part in it."""
     # Imported only now, so that the member's port is open sooner.
     from kvnode.server.member import Member
-    from kvnode.storage.member_folder import backup_warnings, make_member_folder
     from kvnode.transport.peers import TcpNetwork
 
     logger.info("clients may use %d of %d MiB of memory", memory.total_bytes >> 20, memory.plan.limit >> 20)
     member = await Member.start(config, TcpNetwork(config), memory)
+    if not config.is_operated:
+        _prepare_for_scripts(config)
+    return member
+
+
+def _prepare_for_scripts(config: NodeConfig) -> None:
     try:
-        make_member_folder(config.data_dir)
+        make_member_folder(config.data_dir, as_etcd=config.runs_as_etcd, wal_dir=config.wal_dir)
     except OSError as error:  # A member with a full disk must still start.
         logger.warning("cannot create the folder member, by which scripts recognize a restart: %s", error)
-    # The operator sets a domain, and no script for etcd touches its volumes.
-    for warning in () if config.peer_domain else backup_warnings(config.data_dir):
+    count_run(config.data_dir)
+    for warning in backup_warnings(config.data_dir):
         logger.warning("%s", warning)
-    return member
 
 
 def _audit_log(config: NodeConfig) -> AuditLog | None:

@@ -375,6 +375,8 @@ class NodeConfig:
     """``ETCD_ROOT_PASSWORD``.  It is no flag, because flags are logged, and other users can read them."""
     replaces_etcd: bool = False
     """In the image ``kvcluster-etcd``, that password also applies to a cluster that exists already."""
+    runs_as_etcd: bool = False
+    """This is that image, or the program's name is ``etcd``.  Unchanged scripts for etcd may surround it."""
     unprotected: str = ""
     """Why Bitnami's variables can't be honoured.  Only the members of an old cluster start anyway."""
 
@@ -385,6 +387,11 @@ class NodeConfig:
         self._check_logging()
         self._check_tls()
         _ = self.auto_compaction  # raises, if the retention doesn't fit the mode
+
+    @property
+    def is_operated(self) -> bool:
+        """Whether the operator runs this member: it names the members' Service as their domain."""
+        return self.peer_domain.endswith(".svc") and not self.runs_as_etcd
 
     @property
     def may_found(self) -> bool:

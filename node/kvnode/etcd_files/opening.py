@@ -13,6 +13,7 @@ from kvnode.etcd_files.importing import EtcdSnapshot
 from kvnode.etcd_files.pages import START_BYTES, has_magic
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError, error_for
+from kvnode.storage.member_folder import is_database_link
 from kvnode.storage.snapshots import (
     MAGIC,
     SnapshotHeader,
@@ -120,6 +121,12 @@ def _pieces(source: Path | SnapshotSource) -> Iterator[bytes]:
     if not isinstance(source, Path):
         yield from source.pieces()
         return
+    if is_database_link(source):
+        raise SnapshotError(
+            str(source),
+            "is kvnode's placeholder, and has no data. Keep the whole data directory, and use"
+            " `snapshot save`, which needs no quorum",
+        )
     try:
         with source.open("rb", buffering=0) as file:
             yield from iter(partial(file.read, _READ_BYTES), b"")

@@ -5,6 +5,7 @@ At its top::
     lock                 held by flock while a process uses the directory
     restoring            a restore has begun, and not ended
     crash-report         empty unless the last run died of a signal; see ``crashes``
+    run-count            see ``run_count``
     member/              what scripts for etcd look at; see ``layout`` and ``member_folder``
 
 The data, where ``layout`` places them::
@@ -80,6 +81,7 @@ from kvnode.storage.member_folder import (
     has_own_folder,
     has_placeholders,
 )
+from kvnode.storage.run_count import INNER_COUNT, RUN_COUNT, was_put_back
 from kvnode.storage.seal import FIRST_REVISION, read_seal
 from kvnode.storage.wal import segment_files
 from kvnode.storage.wal_note import NOTE
@@ -96,7 +98,7 @@ __all__ = [
 _LOCK: Final = "lock"
 _RESTORING: Final = "restoring"
 #: What a member leaves besides its data, such as its own certificates, and what mkfs creates on a volume.
-HARMLESS_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, "fixtures", "lost+found"})
+HARMLESS_NAMES: Final = frozenset({_LOCK, CRASH_REPORT, RUN_COUNT, "fixtures", "lost+found"})
 #: The files of a state database whose creation was interrupted.
 _UNFINISHED_STATE: Final = re.compile(
     r"LOCK|LOG(\.old)?|CURRENT|synced|hole\.tmp|MANIFEST-[0-9]+|[0-9]+\.(log|dbtmp)"
@@ -222,6 +224,7 @@ class DataDirectory:
             self._refuse_folder_without_data()
         else:
             self._refuse_copied_database()
+            self._refuse_put_back_folder()
         return identity
 
     def other_files(self) -> list[Path]:
@@ -448,7 +451,17 @@ class DataDirectory:
             raise DataDirectoryForeignError(
                 str(self.path / DATABASE),
                 "is not this member's database. To use it, restore it into an empty directory with"
-                " `kvctl snapshot restore`. To go on with the member's data, move this file away",
+                " `kvctl snapshot restore`. To go on with the member's data, move this file and any"
+                " member/wal/*.wal away",
+            )
+
+    def _refuse_put_back_folder(self) -> None:
+        if was_put_back(self.path):
+            raise DataDirectoryForeignError(
+                str(self.path / "member"),
+                "is an earlier copy, and restores nothing: this member's data are beside it. Restore a"
+                " snapshot, or a copy of the whole directory. To go on with the present data, delete"
+                f" {self.path / INNER_COUNT}",
             )
 
     def _refuse_etcd_data(self) -> None:

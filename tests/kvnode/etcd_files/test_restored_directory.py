@@ -9,8 +9,10 @@ from kvclient.sync import Client
 from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.identity import read_identity
-from kvtest.etcd_versions import Etcd, etcdctl
+from kvnode.storage.member_folder import is_database_link
+from kvtest.etcd_versions import Etcd, etcdctl, under_etcds_names
 from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.released.checkouts import released_kvnode
 from kvtest.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.slow
@@ -137,6 +139,25 @@ def test_a_member_warns_of_the_outdated_folder_until_it_has_the_data(restored, s
     assert (database.exists(), read(restored)) == (False, ("new", 3))
     assert restored.log_text.count("is no backup") == 1
     import_restored(restored.data_dir, None)  # 0.4.0 calls this at every start
+
+
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+def test_under_etcds_name_no_job_copies_the_outdated_database(snapshots, start, tmp_path, has_wal_dir):
+    flags = {"wal-dir": f"{tmp_path}/wal"} if has_wal_dir else {}
+    ours = [str(under_etcds_names(tmp_path) / "etcd")]
+    member = MemberProcess("m", tmp_path, command=ours, flags=flags)
+    Etcd().restore(snapshots / "new", member, *(f"--{name}={value}" for name, value in flags.items()))
+    before = (database := member.data_dir / "member/snap/db").read_bytes()
+    etcdctl(start(member), "put", "key", "later")
+    assert is_database_link(database)
+    assert database.with_suffix(".imported").read_bytes() == before
+    for command in released_kvnode("fceea2f9", tmp_path), ours:
+        member.command = command
+        member.restart()
+        assert read(member) == ("later", 4)
+    shutil.rmtree(member.data_dir / "member")  # as the manual of 0.4.0 says
+    member.restart(is_clean=True)
+    assert read(member) == ("later", 4)
 
 
 def test_a_member_that_lost_its_data_does_not_go_back_to_etcds(restored):

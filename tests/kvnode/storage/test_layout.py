@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 from kvnode.raft.storage import genesis
-from kvnode.storage import layout, wal
+from kvnode.storage import layout, member_folder, wal
 from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLockedError, StorageError
@@ -81,6 +81,13 @@ def test_a_file_system_without_links_works(tmp_path, monkeypatch):
     assert (read(make(tmp_path)), links(tmp_path)) == (b"kept", [])
 
 
+def test_without_an_unreadable_file_the_database_is_a_plain_one_with_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(member_folder, "_UNREADABLE", tmp_path / "missing")
+    make_member_folder(make(tmp_path), as_etcd=True)
+    assert b"not a backup" in (tmp_path / "member/snap/db").read_bytes()
+    assert (read(tmp_path), len(backup_warnings(tmp_path))) == (b"kept", 1)
+
+
 def test_each_generation_has_a_link_for_as_long_as_it_exists(tmp_path):
     with DataDirectory(make(tmp_path), DiskEngines()) as data, closing(data.open()):
         generation, engine = data.stage_state()
@@ -131,6 +138,7 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
         ("cp -rL new b; for f in b/log/*.wal; do echo >> $f; done", "other data in the folder"),
         ("mv old b; rm -r b/member b/log; mv new/member b", "other data in the folder"),
         ("mv new b; seq 100 > b/member/snap/db", "not this member's database"),
+        ("mv new b; seq 100 | tee b/member/wal/*.wal", "not this member's database"),
     ],
 )
 def test_a_doubtful_directory_is_refused(tmp_path, script, error):

@@ -14,7 +14,7 @@ from kvclient import KvClientError
 from kvclient.sync import Client
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
-from kvtest.etcd_versions import restore_flags
+from kvtest.etcd_versions import restore_flags, under_etcds_names
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S, wait_until
@@ -42,12 +42,8 @@ def etcd():
 @pytest.fixture(params=["ours", ON_ETCD])
 def site(request, tmp_path):
     """A cluster, a client, and a function that runs a script."""
-    tools, command = tmp_path, None
-    if request.param == "etcd":
-        tools = request.getfixturevalue("etcd").parent
-        command = [str(tools / "etcd")]
-    for name in "etcdctl", "etcdutl":
-        (tmp_path / name).symlink_to(Path(sys.executable).with_name("kvctl"))
+    tools = request.getfixturevalue("etcd").parent if request.param == "etcd" else under_etcds_names(tmp_path)
+    command = None if request.param == "kvnode" else [str(tools / "etcd")]
 
     def sh(script):
         member = cluster[0]
@@ -81,7 +77,7 @@ def test_scripts_seed_restart_and_swap_a_member(site):
     cluster, kv, sh = site
     kv.put("k", "saved")
     assert "is healthy" in sh("etcdctl endpoint health 2>&1")
-    sh(f"{HAS_LOG}; etcdctl snapshot save s.db")
+    sh(f"{HAS_DATA}; etcdctl snapshot save s.db")
     seed = f"{HAS_DATA} || {{ rm -rf $DATA; {RESTORE} --data-dir $DATA; }}"
     swap = f"{RESTORE}; mv $DATA/member old; mv m1.etcd/member $DATA; rm -r m1.etcd"
     for script, value in (
@@ -170,27 +166,50 @@ def test_the_image_leaves_an_empty_volume_empty(tmp_path):
 
 
 @pytest.mark.parametrize("site", ["ours"], indirect=True)
-def test_a_job_that_copies_the_database_fails_or_was_warned_of(site, tmp_path):
+@pytest.mark.outside
+@pytest.mark.skipif(not os.path.exists("/sys/class/net/lo"), reason="needs Linux's /sys")
+def test_a_job_that_copies_the_database_fails(site):
     cluster, _, sh = site
-    member, copy = cluster[0], "cp $DATA/member/snap/db copy.db || echo failed"
-    assert sh(f"etcdctl snapshot save s.db > out; {copy}") == "failed"
-    cluster.stop()
-    assert sh(copy) == "failed"
-    assert (
-        sh(f"rm -r $DATA; {RESTORE.replace('etcdutl', 'kvctl')} --data-dir $DATA > out; {copy}") == "failed"
-    )
-    assert "is no backup" not in member.log_text
-    assert "is no backup" in sh(f"rm -r $DATA; {RESTORE} --data-dir $DATA 2>&1; {copy}")
-    for command in ["status"], ["restore", "--skip-hash-check", f"--data-dir={tmp_path}/new"]:
-        done = call_kvctl([], "snapshot", *command, str(tmp_path / "copy.db"))
-        assert (done.code, "snapshot" in done.error_text) == (1, True)
+    jobs = "cp $DB a", "gzip < $DB > b", "cp -a $DB c && test -s c", "cp s.db $DB"
+    script = "DB=$DATA/member/snap/db; " + "".join(f"{job} || echo failed; " for job in jobs) + HAS_DATA
+    sh("etcdctl snapshot save s.db")
+    for step in cluster[0].status, cluster[0].kill, lambda: sh(f"rm -r $DATA; {RESTORE} --data-dir $DATA"):
+        step()
+        assert sh(script).split() == ["failed"] * len(jobs)
+    assert "has no data" in sh("! etcdutl snapshot restore --skip-hash-check $DATA/member/snap/db 2>&1")
+    assert "is no backup" not in cluster[0].log_text
+
+
+def test_a_script_that_looks_for_the_database_recognizes_a_restart_after_a_kill(site):
+    cluster, kv, sh = site
+    kv.put("k", "kept")
+    cluster[0].kill()
+    sh(f"{HAS_DATA} || rm -r $DATA")
     cluster.start()
-    sh("rm $DATA/member/snap/db")
-    member.restart()
-    assert (sh(copy), member.log_text.count("is no backup")) == ("failed", 1)
+    assert wait_until(lambda: kv.get("k"), ignoring=KvClientError).text == "kept"
 
 
 @pytest.mark.parametrize("site", ["ours"], indirect=True)
+def test_a_folder_that_restores_nothing_is_refused(site):
+    cluster, kv, sh = site
+    cluster.stop()
+    sh(AS_OF_040)
+    cluster.start()
+    wait_until(lambda: kv.put("k", "saved"), ignoring=KvClientError)
+    sh("cp -r $DATA/member part; cp -rL $DATA whole")
+    kv.put("k", "later")
+    cluster[0].terminate()
+    sh("rm -r $DATA/member; mv part $DATA/member")
+    cluster[0].start()
+    assert (cluster[0].wait_exit(), "restores nothing" in cluster[0].log_text) == (11, True)
+    for script, value in ("rm $DATA/member/wal/run-count", "later"), ("rm -r $DATA; mv whole $DATA", "saved"):
+        sh(script)
+        cluster.start()
+        assert wait_until(lambda: kv.get("k"), ignoring=KvClientError).text == value
+        cluster.stop()
+
+
+@pytest.mark.parametrize("site", ["kvnode"], indirect=True)
 def test_a_seed_script_that_misses_the_database_restores_nothing_over_data(site):
     cluster, kv, sh = site
     sh("etcdctl snapshot save s.db")

@@ -7,6 +7,7 @@ that have ``etcd`` and the tool that restores its snapshots, ``etcdutl`` or else
 import json
 import os
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,7 +16,7 @@ from kvtest.processes import MemberProcess
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S
 
-__all__ = ["VERSIONS", "Etcd", "etcdctl", "restore_flags"]
+__all__ = ["VERSIONS", "Etcd", "etcdctl", "restore_flags", "under_etcds_names"]
 
 
 class Etcd(NamedTuple):
@@ -65,3 +66,10 @@ def _run(name: str, *arguments: object) -> str:
     done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     return done.stdout
+
+
+def under_etcds_names(folder: Path) -> Path:
+    """Link our programs into ``folder`` as the image does, and return it."""
+    for name, ours in ("etcd", "kvnode"), ("etcdctl", "kvctl"), ("etcdutl", "kvctl"):
+        (folder / name).symlink_to(Path(sys.executable).with_name(ours))
+    return folder

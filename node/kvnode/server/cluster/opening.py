@@ -72,7 +72,8 @@ async def open_databases(
     if new_member.is_new_cluster and config.unprotected:
         raise StartError(config.unprotected, exit_code=ExitCode.CONFIG)
     identity = Identity(cluster_id=new_member.cluster_id, member_id=new_member.member_id)
-    opened = _create(data, identity, new_member)
+    # No script for etcd touches the operator's volumes, and it goes back to 0.4.0 without a step by hand.
+    opened = _create(data, identity, new_member, in_member_folder=not config.is_operated)
     data.watch_crashes()
     return identity, opened
 
@@ -92,7 +93,9 @@ def _warn_of_other_files(config: NodeConfig, data: DataDirectory) -> None:
         )
 
 
-def _create(data: DataDirectory, identity: Identity, new_member: NewMember) -> OpenData:
+def _create(
+    data: DataDirectory, identity: Identity, new_member: NewMember, *, in_member_folder: bool
+) -> OpenData:
     founders = new_member.founders
     if founders is None:
         log.info("joining cluster %x as member %x", identity.cluster_id, identity.member_id)
@@ -101,7 +104,7 @@ def _create(data: DataDirectory, identity: Identity, new_member: NewMember) -> O
             None,
             lambda engine: None,
             is_new_cluster=new_member.is_new_cluster,
-            in_member_folder=True,
+            in_member_folder=in_member_folder,
         )
     records = [
         MemberRecord(MemberId(member_id), name, tuple(sorted(urls)), (), False)
@@ -114,7 +117,7 @@ def _create(data: DataDirectory, identity: Identity, new_member: NewMember) -> O
         if write_genesis(engine, identity.cluster_id, records) != start:
             raise RuntimeError("the first state and the first log entry disagree")
 
-    return data.create(identity, start, fill, in_member_folder=True)
+    return data.create(identity, start, fill, in_member_folder=in_member_folder)
 
 
 async def read_state(
