@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 
 from kvnode.base.scheduler import Priority, this_scheduler
@@ -52,7 +53,7 @@ class SavedIndex:
         async with self._is_saving:
             store = self._state.applier.store
             try:
-                writer = await asyncio.to_thread(self._new_writer)
+                writer = await self._open_writer()
                 try:
                     await self._copy(store, writer)
                 finally:
@@ -74,6 +75,15 @@ class SavedIndex:
         if state.applier.store is store:  # else the copy may have changes that were never written
             await thread.run(writer.finish)
             store.saved_revision = revision
+
+    async def _open_writer(self) -> IndexFileWriter:
+        opening = asyncio.get_running_loop().run_in_executor(None, self._new_writer)
+        try:
+            return await asyncio.shield(opening)
+        except asyncio.CancelledError:  # The member stops, but the thread creates the file anyway.
+            with suppress(OSError):
+                (await opening).discard()
+            raise
 
     def _new_writer(self) -> IndexFileWriter:
         path = self._data.state_path(self._log.state_generation)
