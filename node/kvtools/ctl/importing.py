@@ -159,11 +159,12 @@ def import_(
 
 
 class _Doubling:
-    """Notices a file whose outermost names all begin with the prefix of --under already."""
+    """Notices a file whose outermost names begin with the prefix of --under already."""
 
     def __init__(self, under: str) -> None:
         self._under = under
-        self._folder = as_bytes(under).removeprefix(b"/").removesuffix(b"/") + b"/"
+        self._stem = as_bytes(under).removeprefix(b"/").removesuffix(b"/")
+        self._folder = self._stem if self._stem.endswith((b":", b".", b"-", b"_")) else self._stem + b"/"
         self._first_names: list[bytes] = []
         self._has_other_names = self._is_export = False
 
@@ -173,21 +174,23 @@ class _Doubling:
             yield piece
 
     def add(self, name: bytes) -> None:
-        self._has_other_names |= not name.removeprefix(b"/").startswith(self._folder)
-        if len(self._first_names) < _SAMPLED_NAMES:
+        bare = name.removeprefix(b"/")
+        # An export of `shop` also has the keys `shop` and `shopping`.
+        self._has_other_names |= not bare.startswith(self._stem if self._is_export else self._folder)
+        if bare.startswith(self._folder) and len(self._first_names) < _SAMPLED_NAMES:
             self._first_names.append(name)
 
     def check(self, file_name: str, prefix: str) -> None:
-        """Refuse an export.  Any other file may be meant so, and 0.4.0 imported it."""
-        doubled = as_text(joined(as_bytes(self._under), self._folder))
-        if self._has_other_names or not self._first_names or prefix.startswith(doubled):
+        """Refuse an export of the prefix.  Any other file may be meant so, and 0.4.0 imported it."""
+        doubled = as_text(joined(as_bytes(self._under), self._stem))
+        if not self._first_names or prefix.startswith(doubled):
             return
         text = (
             f"{file_name} has whole keys, as an export has, and --under moves them to {doubled}."
-            f" Replace --under with --prefix {self._under.removesuffix('/')}/, or export with --nested."
-            f" If you mean it, add --prefix {doubled}"
+            " Leave out --under, or export with --nested"
         )
-        if self._is_export or session().run(self._are_in_use):
+        if not self._has_other_names and (self._is_export or session().run(self._are_in_use)):
+            text += f". If you mean it, add --prefix {doubled}"
             raise CommandFailedError(f"{text}. Nothing was written", exit_code=_EXIT_INVALID_INPUT)
         click.echo(f"Warning: {text}", err=True)
 

@@ -206,3 +206,16 @@ def test_a_file_of_ones_own_may_repeat_the_prefix(kv, kvctl, tmp_path: Path, nam
         done = kvctl("import", str(file), "--under", "twice/", "--yes")
         assert (done.code, "Warning: " in done.error_text) == (0, True)
     assert kv.get("twice/twice/color").text == "blue"
+
+
+@pytest.mark.parametrize(
+    ("prefix", "keys"), [("shop", ["shop", "shop/a", "shopping/c"]), ("app:", ["app:a"])]
+)
+def test_a_prefix_without_a_slash_does_not_double(kv, kvctl, tmp_path, prefix, keys):
+    for key in keys:
+        kv.put(key, "x")
+    kvctl("export", prefix, file := str(tmp_path / "keys.json"))
+    done = kvctl("import", file, "--under", prefix, "--prune", "--yes")
+    assert (done.code, len(contents(kv, prefix))) == (3, len(keys))
+    advised = done.error_text.partition("If you mean it, add ")[2].partition(". ")[0].split()
+    assert kvctl("import", file, "--under", prefix, *advised, "--yes").code == 0
