@@ -150,8 +150,8 @@ def restore_snapshot(
     """Create the data directory of member ``name`` in a new cluster, with the data of a snapshot.
 
     The snapshot may be etcd's.  With ``checks_hash=False``, the SHA-256 at its end may be wrong.
-    With ``like_etcdutl``, it gets a placeholder for etcd's database.  Without ``in_member_folder``, it
-    has the layout of version 0.4.0.
+    With ``like_etcdutl``, the placeholder for etcd's database is unreadable.  Without
+    ``in_member_folder``, the directory has the layout of version 0.4.0.
 
     Raises:
         ValueError: The arguments contradict each other.
@@ -161,7 +161,7 @@ def restore_snapshot(
     from kvnode.storage.data_dir import DataDirectory
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.member_folder import backup_warnings, make_member_folder
+    from kvnode.storage.member_folder import make_member_folder
 
     members = parse_initial_cluster(initial_cluster)
     if name not in members:
@@ -187,15 +187,13 @@ def restore_snapshot(
             wal_dir=wal_dir,
             checks_hash=checks_hash,
         )
-        warnings = list(result.warnings)
         if in_member_folder:
             with DataDirectory(data_dir, DiskEngines()) as directory:
                 directory.use_member_folder()
-                make_member_folder(directory.path, as_etcd=like_etcdutl)
-                warnings += backup_warnings(directory.path)
+                make_member_folder(directory.path, is_unreadable=like_etcdutl)
     except StorageError as error:
         raise SnapshotFileError(str(error)) from error
-    for warning in warnings:
+    for warning in result.warnings:
         warn(warning)
     return RestoredSnapshot(
         data_dir=data_dir,

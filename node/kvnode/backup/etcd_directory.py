@@ -21,6 +21,7 @@ from kvnode.storage.directories import sync_directory, write_file
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.identity import read_identity
+from kvnode.storage.layout import IDENTITY, is_own_link
 from kvnode.storage.member_folder import DATABASE, IMPORT_NOTE
 from kvnode.system import lock_file
 
@@ -60,8 +61,8 @@ class _RestoredDatabase(EtcdSnapshot):
         return int.from_bytes(self._get(b"meta", b"consistent_index"), "big")
 
 
-def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
-    """Import etcd's files in ``data_dir``, unless the member has its data already.
+def import_restored(data_dir: Path, wal_dir: Path | None) -> bool:
+    """Import etcd's files in ``data_dir``, unless the member has its data already.  Return whether it did.
 
     Raises:
         UsedByEtcdError: Nothing was changed.
@@ -77,10 +78,11 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
     if read_identity(data_dir):
         if first_log and not note.exists():
             raise _two_stores(data_dir, "a new restore of etcd")
-        return
+        return False
     if first_log is None:
         raise UsedByEtcdError
-    with DataDirectory(data_dir, DiskEngines()):
+    was_inside = is_own_link(data_dir / IDENTITY)  # Only the folder was replaced, so the layout stays.
+    with DataDirectory(data_dir, DiskEngines()) as directory:
         if not note.exists():
             if any(data_dir.glob("state-*")) or any(data_dir.glob("log/*")):
                 raise _two_stores(data_dir, "a new restore of etcd")
@@ -93,6 +95,9 @@ def import_restored(data_dir: Path, wal_dir: Path | None) -> None:
                 " replace the member, or restore all members again",
             )
         _move_up(stage)
+        if was_inside:
+            directory.use_member_folder()
+    return True
 
 
 def _write_note(note: Path, database: Path) -> None:
@@ -129,7 +134,7 @@ def _build(stage: Path, database: Path, first_log: FirstLog) -> None:
         snapshot = _RestoredDatabase(str(database), file.fileno(), os.fstat(file.fileno()).st_size)
         if snapshot.applied_index() != len(first_log.peer_urls):  # etcd ran with its log elsewhere
             raise UsedByEtcdError
-        log.warning("importing revision %d from %s, which stays as it is", snapshot.header.revision, database)
+        log.warning("importing revision %d from %s", snapshot.header.revision, database)
         shutil.rmtree(stage, ignore_errors=True)
         restore(
             snapshot,

@@ -22,6 +22,7 @@ from kvnode.cli.deadline import EXIT_WITHIN_S
 from kvnode.cli.failures import ListenFlagError
 from kvnode.cli.garbage import Collector
 from kvnode.cli.init_system import notify_ready
+from kvnode.cli.scripts import prepare_for_scripts
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
@@ -35,7 +36,6 @@ from kvnode.rpc.listen import ListenError
 from kvnode.rpc.stats import RpcStats
 from kvnode.server.errors import ExitCode
 from kvnode.server.memory import MemoryBudget
-from kvnode.storage.member_folder import backup_warnings, make_member_folder
 from kvnode.storage.run_count import count_run
 
 if TYPE_CHECKING:
@@ -117,18 +117,8 @@ async def start_member(config: NodeConfig, memory: MemoryBudget) -> Member:
     logger.info("clients may use %d of %d MiB of memory", memory.total_bytes >> 20, memory.plan.limit >> 20)
     member = await Member.start(config, TcpNetwork(config), memory)
     if not config.is_operated:
-        _prepare_for_scripts(config)
+        prepare_for_scripts(config)
     return member
-
-
-def _prepare_for_scripts(config: NodeConfig) -> None:
-    try:
-        make_member_folder(config.data_dir, as_etcd=config.runs_as_etcd, wal_dir=config.wal_dir)
-    except OSError as error:  # A member with a full disk must still start.
-        logger.warning("cannot create the folder member, by which scripts recognize a restart: %s", error)
-    count_run(config.data_dir)
-    for warning in backup_warnings(config.data_dir):
-        logger.warning("%s", warning)
 
 
 def _audit_log(config: NodeConfig) -> AuditLog | None:

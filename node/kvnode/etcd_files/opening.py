@@ -13,7 +13,7 @@ from kvnode.etcd_files.importing import EtcdSnapshot
 from kvnode.etcd_files.pages import START_BYTES, has_magic
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError, error_for
-from kvnode.storage.member_folder import is_database_link
+from kvnode.storage.member_folder import is_placeholder
 from kvnode.storage.snapshots import (
     MAGIC,
     SnapshotHeader,
@@ -121,7 +121,7 @@ def _pieces(source: Path | SnapshotSource) -> Iterator[bytes]:
     if not isinstance(source, Path):
         yield from source.pieces()
         return
-    if is_database_link(source):
+    if is_placeholder(source):
         raise SnapshotError(
             str(source),
             "is kvnode's placeholder, and has no data. Keep the whole data directory, and use"

@@ -58,7 +58,7 @@ from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.server.upkeep.state_memory import StateMemory
 from kvnode.storage.data_dir import DataDirectory, OpenData, is_of_new_cluster
 from kvnode.storage.engines import DiskEngines
-from kvnode.storage.errors import StorageCorruptError
+from kvnode.storage.errors import REJOIN_ADVICE, StorageCorruptError
 from kvnode.storage.identity import Identity
 from kvnode.storage.seal import discard_unsealed
 
@@ -333,7 +333,7 @@ class Member:
             log.warning("can't mark the data directory as that of a removed member: %s", error)
         self.consensus.failure.report(
             StartError(
-                f"member {self.member_id:x} was removed from cluster {self.cluster_id:x}",
+                f"member {self.member_id:x} was removed from cluster {self.cluster_id:x}; {REJOIN_ADVICE}",
                 exit_code=ExitCode.REMOVED,
             )
         )

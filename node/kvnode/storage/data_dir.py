@@ -47,6 +47,7 @@ from kvnode.storage.directories import (
 )
 from kvnode.storage.engine import Engine, LogEngine
 from kvnode.storage.errors import (
+    REJOIN_ADVICE,
     DataDirectoryDamagedError,
     DataDirectoryError,
     DataDirectoryForeignError,
@@ -78,10 +79,11 @@ from kvnode.storage.member_folder import (
     DATABASE,
     IMPORT_NOTE,
     has_etcd_data,
+    has_other_placeholder,
     has_own_folder,
     has_placeholders,
 )
-from kvnode.storage.run_count import INNER_COUNT, RUN_COUNT, was_put_back
+from kvnode.storage.run_count import RUN_COUNT, was_put_back
 from kvnode.storage.seal import FIRST_REVISION, read_seal
 from kvnode.storage.wal import segment_files
 from kvnode.storage.wal_note import NOTE
@@ -252,7 +254,9 @@ class DataDirectory:
         identity = self.identity()
         if self._place(REMOVED).exists():
             whose = f"{identity}" if identity else "the member"
-            raise DataDirectoryRemovedError(str(self.path), f"{whose} was removed from its cluster")
+            raise DataDirectoryRemovedError(
+                str(self.path), f"{whose} was removed from its cluster; {REJOIN_ADVICE}"
+            )
         if identity is None:
             return None
         if not self._generations():
@@ -447,12 +451,13 @@ class DataDirectory:
             )
 
     def _refuse_copied_database(self) -> None:
-        if has_own_folder(self.path) and has_etcd_data(self.path) and not (self.path / IMPORT_NOTE).exists():
+        is_real = has_own_folder(self.path) and has_etcd_data(self.path)
+        if has_other_placeholder(self.path) or (is_real and not (self.path / IMPORT_NOTE).exists()):
             raise DataDirectoryForeignError(
                 str(self.path / DATABASE),
-                "is not this member's database. To use it, restore it into an empty directory with"
-                " `kvctl snapshot restore`. To go on with the member's data, move this file and any"
-                " member/wal/*.wal away",
+                "is not this member's database. Restore a snapshot into an empty directory, with"
+                " `kvctl snapshot restore`. To go on with the member's data, move this file and"
+                " member/wal/*.wal away, and start once without any script that tests for them",
             )
 
     def _refuse_put_back_folder(self) -> None:
@@ -461,7 +466,7 @@ class DataDirectory:
                 str(self.path / "member"),
                 "is an earlier copy, and restores nothing: this member's data are beside it. Restore a"
                 " snapshot, or a copy of the whole directory. To go on with the present data, delete"
-                f" {self.path / INNER_COUNT}",
+                f" {self.path / RUN_COUNT}",
             )
 
     def _refuse_etcd_data(self) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 
 __all__ = [
     "DAMAGE_ERRORS",
+    "REJOIN_ADVICE",
     "DataDirectoryDamagedError",
     "DataDirectoryError",
     "DataDirectoryForeignError",
@@ -34,6 +35,7 @@ __all__ = [
 #: permission say nothing about the data.  That matters, because the operator deletes a damaged volume.
 DAMAGE_ERRORS: Final = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 _FULL_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+REJOIN_ADVICE: Final = "before it joins again, empty its whole data directory"
 
 
 class StorageError(Exception):

@@ -37,6 +37,7 @@ __all__ = [
     "has_two_stores",
     "home_of",
     "is_data",
+    "is_inside",
     "is_own_link",
     "link",
     "place",
@@ -72,6 +73,11 @@ def home_of(data_dir: Path) -> Path:
         if is_own_link(data_dir / IDENTITY) or not os.path.exists(data_dir / IDENTITY):
             raise
         return data_dir  # An imported folder may belong to etcd's user.
+
+
+def is_inside(data_dir: Path) -> bool:
+    """Whether the data are in the folder ``member``."""
+    return home_of(data_dir) != data_dir
 
 
 def place(data_dir: Path, name: str) -> Path:

@@ -9,7 +9,7 @@ from kvclient.sync import Client
 from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.identity import read_identity
-from kvnode.storage.member_folder import is_database_link
+from kvnode.storage.member_folder import is_placeholder
 from kvtest.etcd_versions import Etcd, etcdctl, under_etcds_names
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.released.checkouts import released_kvnode
@@ -60,7 +60,7 @@ def test_three_members_form_one_cluster_and_keep_etcds_files(snapshots, tmp_path
         cluster.stop()
         cluster.start()
         assert read(cluster[1]) == ("later", 4)
-    assert database.read_bytes() == before
+    assert database.with_suffix(".imported").read_bytes() == before
 
 
 def test_a_restore_may_have_another_name_a_wal_dir_and_a_raised_revision(snapshots, start, tmp_path):
@@ -136,8 +136,8 @@ def test_a_member_warns_of_the_outdated_folder_until_it_has_the_data(restored, s
     (database := restored.data_dir / "member/snap/db").unlink()
     (database.parent / "kvnode").mkdir()
     start(restored).restart()
-    assert (database.exists(), read(restored)) == (False, ("new", 3))
-    assert restored.log_text.count("is no backup") == 1
+    assert (is_placeholder(database), read(restored)) == (True, ("new", 3))
+    assert restored.log_text.count("data are beside it") == 1
     import_restored(restored.data_dir, None)  # 0.4.0 calls this at every start
 
 
@@ -149,7 +149,7 @@ def test_under_etcds_name_no_job_copies_the_outdated_database(snapshots, start, 
     Etcd().restore(snapshots / "new", member, *(f"--{name}={value}" for name, value in flags.items()))
     before = (database := member.data_dir / "member/snap/db").read_bytes()
     etcdctl(start(member), "put", "key", "later")
-    assert is_database_link(database)
+    assert (is_placeholder(database), database.is_symlink()) == (True, True)
     assert database.with_suffix(".imported").read_bytes() == before
     for command in released_kvnode("fceea2f9", tmp_path), ours:
         member.command = command
@@ -158,6 +158,23 @@ def test_under_etcds_name_no_job_copies_the_outdated_database(snapshots, start, 
     shutil.rmtree(member.data_dir / "member")  # as the manual of 0.4.0 says
     member.restart(is_clean=True)
     assert read(member) == ("later", 4)
+
+
+def test_an_earlier_import_can_still_be_copied_with_any_tool(restored, start, tmp_path):
+    import_restored(restored.data_dir, None)
+    restored.command = [str(under_etcds_names(tmp_path) / "etcd")]
+    start(restored).kill()
+    assert is_placeholder(shutil.copytree(restored.data_dir, tmp_path / "copy") / "member/snap/db")
+
+
+def test_a_restore_that_replaces_a_new_members_folder_can_be_undone(restored, start, tmp_path):
+    (folder := restored.data_dir / "member").rename(tmp_path / "restored")
+    etcdctl(start(restored), "put", "key", "own")
+    for aside, back, value in ("own", "restored", "new"), ("restored", "own", "own"):
+        restored.kill()
+        folder.rename(tmp_path / aside)
+        (tmp_path / back).rename(folder)
+        assert read(start(restored))[0] == value
 
 
 def test_a_member_that_lost_its_data_does_not_go_back_to_etcds(restored):

@@ -15,7 +15,7 @@ from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLocked
 from kvnode.storage.identity import Identity
 from kvnode.storage.inspection import inspect
 from kvnode.storage.layout import HOME
-from kvnode.storage.member_folder import backup_warnings, make_member_folder
+from kvnode.storage.member_folder import make_member_folder
 from kvnode.storage.seal import seal_record
 
 NAMES = ["founded", "identity.json", "log", "new-cluster", "state-1"]
@@ -81,11 +81,11 @@ def test_a_file_system_without_links_works(tmp_path, monkeypatch):
     assert (read(make(tmp_path)), links(tmp_path)) == (b"kept", [])
 
 
-def test_without_an_unreadable_file_the_database_is_a_plain_one_with_a_warning(tmp_path, monkeypatch):
+def test_without_an_unreadable_file_the_database_is_a_plain_one(tmp_path, monkeypatch):
     monkeypatch.setattr(member_folder, "_UNREADABLE", tmp_path / "missing")
-    make_member_folder(make(tmp_path), as_etcd=True)
-    assert b"not a backup" in (tmp_path / "member/snap/db").read_bytes()
-    assert (read(tmp_path), len(backup_warnings(tmp_path))) == (b"kept", 1)
+    make_member_folder(make(tmp_path), is_unreadable=True)
+    assert b"no-backup" in (tmp_path / "member/snap/db").read_bytes()
+    assert read(tmp_path) == b"kept"
 
 
 def test_each_generation_has_a_link_for_as_long_as_it_exists(tmp_path):
@@ -108,7 +108,6 @@ def test_the_log_follows_its_link_to_a_wal_dir_and_comes_back(tmp_path):
 
 def test_older_data_survive_the_deletion_of_the_folder(tmp_path):
     read(make(tmp_path, is_inside=False))
-    assert "no backup" in backup_warnings(tmp_path)[0]
     sh("rm -r member", tmp_path)
     assert (read(tmp_path), links(tmp_path)) == (b"kept", [])
 
@@ -125,7 +124,6 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
     with pytest.raises(KeyboardInterrupt):
         read(tmp_path)
     assert (read(tmp_path), links(tmp_path)) == (b"kept", NAMES)
-    assert not backup_warnings(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -138,6 +136,8 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
         ("cp -rL new b; for f in b/log/*.wal; do echo >> $f; done", "other data in the folder"),
         ("mv old b; rm -r b/member b/log; mv new/member b", "other data in the folder"),
         ("mv new b; seq 100 > b/member/snap/db", "not this member's database"),
+        ("mv new b; cp old/member/snap/db b/member/snap", "not this member's database"),
+        ("mv old b; echo 1 > b/run-count; touch b/member/imported-by-kvnode", "restores nothing"),
         ("mv new b; seq 100 | tee b/member/wal/*.wal", "not this member's database"),
     ],
 )

@@ -149,14 +149,14 @@ def test_a_seed_script_does_not_replace_older_data(site):
     sh("etcdctl snapshot save s.db")
     kv.put("k", "later")
     cluster.stop()
-    sh(f"{AS_OF_040}; ETCD_DATA_DIR=$DATA sh {ENTRYPOINT} sh -c '{HAS_LOG}'")
+    sh(f"{AS_OF_040}; ETCD_DATA_DIR=$DATA sh {ENTRYPOINT} sh -c '{HAS_DATA}'")
     sh(f"rm -r $DATA/member; {RESTORE}; mv m1.etcd/member $DATA")
     cluster[0].start()
     assert (cluster[0].wait_exit(), "for an empty volume" in cluster[0].log_text) == (11, True)
     sh("rm -r $DATA/member")
     cluster.start()
     assert wait_until(lambda: kv.get("k"), ignoring=Exception).text == "later"
-    sh(f"{HAS_LOG}; echo damage > $DATA/member/snap/db")
+    sh(f"{HAS_DATA}; echo damage > $DATA/member/snap/db")
     cluster[0].restart()
 
 
@@ -180,6 +180,7 @@ def test_a_job_that_copies_the_database_fails(site):
     assert "is no backup" not in cluster[0].log_text
 
 
+@pytest.mark.parametrize("site", ["ours", "kvnode", ON_ETCD], indirect=True)
 def test_a_script_that_looks_for_the_database_recognizes_a_restart_after_a_kill(site):
     cluster, kv, sh = site
     kv.put("k", "kept")
@@ -202,7 +203,7 @@ def test_a_folder_that_restores_nothing_is_refused(site):
     sh("rm -r $DATA/member; mv part $DATA/member")
     cluster[0].start()
     assert (cluster[0].wait_exit(), "restores nothing" in cluster[0].log_text) == (11, True)
-    for script, value in ("rm $DATA/member/wal/run-count", "later"), ("rm -r $DATA; mv whole $DATA", "saved"):
+    for script, value in ("rm $DATA/run-count", "later"), ("rm -r $DATA; mv whole $DATA", "saved"):
         sh(script)
         cluster.start()
         assert wait_until(lambda: kv.get("k"), ignoring=KvClientError).text == value
@@ -210,15 +211,9 @@ def test_a_folder_that_restores_nothing_is_refused(site):
 
 
 @pytest.mark.parametrize("site", ["kvnode"], indirect=True)
-def test_a_seed_script_that_misses_the_database_restores_nothing_over_data(site):
-    cluster, kv, sh = site
-    sh("etcdctl snapshot save s.db")
-    kv.put("k", "later")
-    cluster.stop()
-    assert "is not empty" in sh(f"{HAS_DATA} || {RESTORE} --data-dir $DATA 2>&1 || true")
-    sh(f"touch $DATA/member/snap/db; test -f $DATA/member/snap/db || {RESTORE} --data-dir $DATA")
-    cluster.start()
-    assert wait_until(lambda: kv.get("k"), ignoring=Exception).text == "later"
+def test_a_copy_of_a_plain_placeholder_is_refused(site):
+    _, _, sh = site
+    assert "has no data" in sh("cp $DATA/member/snap/db s.db; ! kvctl snapshot status s.db 2>&1")
 
 
 def test_a_snapshot_in_etcds_format_keeps_quotas_and_times(tmp_path):
