@@ -304,8 +304,10 @@ async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(
     job._take_answer(3, LIMIT_BYTES, usual.data, 0)
     assert site.budget.plan == job._plans[3] == raised
     await site.ask(pb.CompactionRequest(revision=await site.delete(b"/"), physical=True))
+    await until(lambda: site.budget.plan == usual)
     site.store.pruned_bytes = usual.data  # as just before the end of a long compaction
-    site.member.memory.inherit(100_000)
+    site.budget.measure()
+    job._take_answer(2, LIMIT_BYTES, raised.data, 100_000)
     job._measure()
     assert site.budget.plan == raised
 
