@@ -124,8 +124,8 @@ def _pieces(source: Path | SnapshotSource) -> Iterator[bytes]:
     if is_placeholder(source):
         raise SnapshotError(
             str(source),
-            "is kvnode's placeholder, and has no data. Keep the whole data directory, and use"
-            " `snapshot save`, which needs no quorum",
+            "is kvnode's placeholder, and has no data. Back up with `snapshot save`, or copy the whole data"
+            " directory of a stopped member",
         )
     try:
         with source.open("rb", buffering=0) as file:
