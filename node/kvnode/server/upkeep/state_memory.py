@@ -117,8 +117,10 @@ class StateMemory:
                 self._refresh()
             self._measure()
             self._warn()
+            # Requests measure too, so a shortage can end during the pause.  That needs one more round.
+            was_low = self._budget.is_low or bool(self._memory.inherited_bytes)
             await asyncio.sleep(on_beat(CHECK_S))
-            if not self._budget.is_low:
+            if not (was_low or self._budget.is_low):
                 await has_changed.wait()
 
     def _trim(self) -> None:
