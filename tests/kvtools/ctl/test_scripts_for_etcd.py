@@ -211,9 +211,26 @@ def test_a_folder_that_restores_nothing_is_refused(site):
 
 
 @pytest.mark.parametrize("site", ["kvnode"], indirect=True)
-def test_a_copy_of_a_plain_placeholder_is_refused(site):
-    _, _, sh = site
-    assert "has no data" in sh("cp $DATA/member/snap/db s.db; ! kvctl snapshot status s.db 2>&1")
+def test_a_copy_of_a_plain_placeholder_is_refused(site, tmp_path):
+    cluster, _, sh = site
+    sh("cp $DATA/member/snap/db copy.db")
+    for command in ["status"], ["restore", "--skip-hash-check", f"--data-dir={tmp_path}/new"]:
+        done = call_kvctl([], "snapshot", *command, str(tmp_path / "copy.db"))
+        assert (done.code, "has no data" in done.error_text) == (1, True)
+    wait_until(lambda: "is no backup" in cluster[0].log_text)
+
+
+@pytest.mark.parametrize("site", ["ours"], indirect=True)
+def test_a_seed_script_that_misses_the_database_restores_nothing_over_data(site):
+    cluster, kv, sh = site
+    sh("etcdctl snapshot save s.db")
+    kv.put("k", "later")
+    cluster.stop()
+    sh("rm $DATA/member/snap/db")
+    assert "is not empty" in sh(f"{HAS_DATA} || {RESTORE} --data-dir $DATA 2>&1 || true")
+    sh(f"touch $DATA/member/snap/db; test -f $DATA/member/snap/db || {RESTORE} --data-dir $DATA")
+    cluster.start()
+    assert wait_until(lambda: kv.get("k"), ignoring=Exception).text == "later"
 
 
 def test_a_snapshot_in_etcds_format_keeps_quotas_and_times(tmp_path):

@@ -194,7 +194,9 @@ def test_an_export_does_not_double_its_prefix_in_an_empty_cluster(
     kvctl("export", "moved/", file := str(tmp_path / name))
     Path(file).write_text(Path(file).read_text(), encoding, newline=newline)
     kv.delete("moved/color")
-    assert "has whole keys" in kvctl("import", file, "--under", "moved/", "--yes").error_text
+    error = kvctl("import", file, "--under", "moved/", "--yes").error_text
+    assert "has whole keys" in error
+    assert "Nothing was written" in error
     assert not contents(kv, "moved")
 
 
