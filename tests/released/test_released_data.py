@@ -44,7 +44,8 @@ def restore(member: MemberProcess) -> None:
 def move_log(member: MemberProcess) -> Path:
     wal_dir = member.data_dir.with_name("wal")
     wal_dir.mkdir()
-    (member.data_dir / "log").rename(wal_dir / "log")
+    (member.data_dir / "log").resolve().rename(wal_dir / "log")
+    (member.data_dir / "log").unlink(missing_ok=True)  # the link to it, if the data are in `member`
     member.flags["wal-dir"] = str(wal_dir)
     return wal_dir
 
