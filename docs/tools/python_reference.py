@@ -23,7 +23,7 @@ def python_api(entry: Callable[[str, Any], Iterator[str]] | None = None) -> Iter
     entry = entry or _entry
     yield Path(__file__).with_suffix(".txt").read_text().rstrip()
     yield "\n<!-- fmt:off -->"  # ruff would format the methods below as if they were a module
-    values = [f"kvclient.{name}" for name in (*_VALUES, "connection.ConnectionOptions")]
+    values = [f"kvclient.{name}" for name in (*_VALUES, "ConnectionOptions")]
     for title, paths in (
         ("The synchronous client", _exports(sync)),
         ("The client for asyncio", _exports(aio)),
@@ -63,7 +63,7 @@ def stubs_of(thing: type) -> dict[str, str]:
         if base.__module__.startswith("kv"):
             stubs |= _members(base)
     # The client makes these objects itself.
-    is_made = thing.__module__.endswith((".leases", "._view", "._registration"))
+    is_made = thing.__module__.endswith((".leases", "._view", "registration"))
     if is_made or re.search(r"\b(Runner|Connections)\b", stubs.get("__init__", "")):
         stubs.pop("__init__", None)
     return stubs

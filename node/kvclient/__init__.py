@@ -1,5 +1,7 @@
 """Client library for kvcluster and etcd.
 
+    from kvclient.sync import Client
+
     with Client("127.0.0.1:2379") as kv:
         kv.put("greeting", "hello")
         if record := kv.get("greeting"):
@@ -8,6 +10,18 @@
 `kvclient.aio` has a client for asyncio, which also covers more of etcd's API.  `Election`, `Mirror`,
 `Mutex`, `Session`, `WatchBatch` and `Watcher` belong to that client.
 
+The modules without an underscore are public.  Below them, each of these imports only those after it:
+
+    _compat      released forms: moved modules, and the `Client` that can also be awaited
+    _recipes     locks, elections, views, registrations and updates
+    _services    keys, watches, leases, users, members and maintenance
+    _transport   endpoints, channels, failover and forks
+    _base        small helpers
+
+Programs get etcd's messages themselves, so three things are patched: `records` gives ``KeyValue`` two
+properties, `_base.mistakes` gives ``TxnResponse`` a ``__bool__`` that warns, and `kvnode.descriptor_pool`
+wraps ``AddSerializedFile`` so that other etcd clients can be imported too.
+
 Modules are imported when one of their names is first used, because `kvctl` imports this package at every
 start, and grpc alone would double its start-up time.
 
@@ -15,13 +29,22 @@ PYTEST_DONT_REWRITE keeps pytest from warning if this is imported before `kvtool
 """
 
 import sys
+from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kvclient._compat.moved import MovedModules
+from kvclient._compat.moved import MovedModules, has_moved
 
 if TYPE_CHECKING:
-    from kvclient.election import Election
+    from kvclient._recipes.election import Election
+    from kvclient._recipes.lock import Mutex
+    from kvclient._recipes.mirror import Mirror
+    from kvclient._recipes.session import Session
+    from kvclient._services.history import NoHistoryError, UnknownTimeError
+    from kvclient._services.pinned import ConnectionLostError
+    from kvclient._services.quotas import NoQuotasError
+    from kvclient._services.watch import WatchBatch, Watcher
+    from kvclient._transport.channel import ConnectionOptions
     from kvclient.errors import (
         AuthenticationFailedError,
         ClientClosedError,
@@ -47,18 +70,11 @@ if TYPE_CHECKING:
         UnhealthyClusterError,
         WatchCanceledError,
     )
-    from kvclient.history import NoHistoryError, UnknownTimeError
     from kvclient.keys import KeyRange, everything, from_key, prefix
-    from kvclient.lock import Mutex
-    from kvclient.mirror import Mirror
-    from kvclient.pinned import ConnectionLostError
-    from kvclient.quotas import NoQuotasError
     from kvclient.records import Change, Record
-    from kvclient.session import Session
     from kvclient.sync import Client, Lease, Lock, Watch
     from kvclient.tls import TlsConfig
     from kvclient.tokens import Credentials
-    from kvclient.watch import WatchBatch, Watcher
 
 __all__ = [
     "AuthenticationFailedError",
@@ -68,6 +84,7 @@ __all__ = [
     "CompactedError",
     "ConnectionFailedError",
     "ConnectionLostError",
+    "ConnectionOptions",
     "Credentials",
     "Election",
     "ForkError",
@@ -111,23 +128,24 @@ __all__ = [
 _MODULES = {
     "Change": "records",
     "Client": "_compat.either",
-    "ConnectionLostError": "pinned",
+    "ConnectionLostError": "_services.pinned",
+    "ConnectionOptions": "_transport.channel",
     "Credentials": "tokens",
-    "Election": "election",
+    "Election": "_recipes.election",
     "KeyRange": "keys",
     "Lease": "sync",
     "Lock": "sync",
-    "Mirror": "mirror",
-    "Mutex": "lock",
-    "NoHistoryError": "history",
-    "NoQuotasError": "quotas",
+    "Mirror": "_recipes.mirror",
+    "Mutex": "_recipes.lock",
+    "NoHistoryError": "_services.history",
+    "NoQuotasError": "_services.quotas",
     "Record": "records",
-    "Session": "session",
+    "Session": "_recipes.session",
     "TlsConfig": "tls",
-    "UnknownTimeError": "history",
+    "UnknownTimeError": "_services.history",
     "Watch": "sync",
-    "WatchBatch": "watch",
-    "Watcher": "watch",
+    "WatchBatch": "_services.watch",
+    "Watcher": "_services.watch",
     "everything": "keys",
     "from_key": "keys",
     "prefix": "keys",
@@ -138,6 +156,9 @@ sys.meta_path.insert(0, MovedModules())
 
 def __getattr__(name: str) -> object:
     if name not in __all__:
+        if has_moved(path := f"kvclient.{name}"):
+            with suppress(ImportError):  # The client's own wheel lacks most of the tools.
+                return import_module(path)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value: object = getattr(import_module(f"kvclient.{_MODULES.get(name, 'errors')}"), name)
     globals()[name] = value

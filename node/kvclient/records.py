@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Self
 
 from kvnode.pb import kv_pb2
 
+from kvclient._base.pickling import loads_old_pickles
 from kvclient.keys import as_text
-from kvclient.pickling import loads_old_pickles
 
 __all__ = ["Change", "KeyValue", "Record"]
 

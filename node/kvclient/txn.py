@@ -4,7 +4,7 @@ from typing import Any, Final, Literal
 
 from kvnode.pb import rpc_pb2
 
-from kvclient.arguments import check_lease_id, one_of
+from kvclient._base.arguments import check_lease_id, one_of
 from kvclient.keys import Keys, as_bytes, as_value, key_range
 
 __all__ = [

@@ -11,9 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvclient.output.gojson import Json, message_fields
-
 from kvtools.offline import SnapshotFileError
+from kvtools.output.gojson import Json, message_fields
 
 if TYPE_CHECKING:
     from kvnode.apply.decoding import DecodedCommand

@@ -12,12 +12,13 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvclient.arguments import also_named
+from kvclient._base.arguments import also_named
 from kvclient.errors import SnapshotFileError
-from kvclient.output.printer import FileHash, RestoredSnapshot, SnapshotFileStatus
+
+from kvtools.output.printer import FileHash, RestoredSnapshot, SnapshotFileStatus
 
 if TYPE_CHECKING:
-    from kvclient.maintenance import SnapshotFormat
+    from kvclient._services.maintenance import SnapshotFormat
     from kvnode.storage.data_dir import DataDirectory
     from kvnode.storage.engine import Engine
     from kvnode.storage.snapshots import SnapshotSource

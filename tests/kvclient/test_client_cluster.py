@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from kvclient import KvClientError
 from kvclient.aio import Client
-from kvclient.snapshot_file import save_snapshot
 from kvtest.processes import ClusterProcesses
+from kvtools.snapshot_file import save_snapshot
 
 
 async def test_a_client_can_query_members_outside_its_endpoints(single: ClusterProcesses) -> None:

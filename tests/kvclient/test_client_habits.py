@@ -282,10 +282,10 @@ async def test_a_wrong_choice_names_the_right_ones(client: aio.Client) -> None:
 
 
 def test_every_error_of_the_library_is_exported() -> None:
-    for found in pkgutil.iter_modules(kvclient.__path__):
-        if found.name in ("backup", "stores"):  # parts of kvctl, which the client's own wheel lacks
+    for found in pkgutil.walk_packages(kvclient.__path__, "kvclient."):
+        if ".follow" in found.name:  # The client's own wheel lacks it.
             continue
-        module = import_module(f"kvclient.{found.name}")
+        module = import_module(found.name)
         for name in getattr(module, "__all__", ()):
             if name.endswith("Error"):
                 assert getattr(kvclient, name) is getattr(module, name)

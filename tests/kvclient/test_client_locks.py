@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from kvclient import prefix
+from kvclient._recipes.election import Election, NoLeaderError, NotElectedError
+from kvclient._recipes.lock import LockHeldError, LockLostError, Mutex
+from kvclient._recipes.session import Session
 from kvclient.aio import Client
-from kvclient.election import Election, NoLeaderError, NotElectedError
 from kvclient.errors import LeaseNotFoundError
-from kvclient.lock import LockHeldError, LockLostError, Mutex
-from kvclient.session import Session
 from kvnode.pb import rpc_pb2
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, until

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 from kvclient import CompactedError, everything, prefix
+from kvclient._recipes.mirror import Mirror
 from kvclient.aio import Client
-from kvclient.mirror import Mirror
 from kvclient.txn import op_delete, op_put
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, until

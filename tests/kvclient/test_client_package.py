@@ -1,5 +1,7 @@
 """The client can be installed without the member and its dependencies."""
 
+import os
+import re
 import shutil
 import subprocess
 import sys
@@ -33,7 +35,17 @@ def test_the_client_imports_only_what_its_package_installs() -> None:
     imported = subprocess.check_output([sys.executable, "-c", PRINT_IMPORTS], text=True).split()
     external = {"google", "grpc", *sys.stdlib_module_names}
     own = {package for package in imported if package.split(".")[0] not in external}
-    assert own == set(CLIENT["tool"]["setuptools"]["packages"])
+    assert own == {name for name in CLIENT["tool"]["setuptools"]["packages"] if "-stubs" not in name}
+
+
+def check_types_of_released_paths(packages: Path, folder: Path) -> None:
+    stubs = {path.stem for path in (packages / "kvclient-stubs").iterdir()}
+    imports = re.findall(r"(?m)^(from kvclient\.(\w+).*)", (ROOT / "tests/released/surface.txt").read_text())
+    lines = [f"{line} as name{number}" for number, (line, module) in enumerate(imports) if module in stubs]
+    lines += ["from kvclient import Watcher, watch", "same: type[Watcher] = watch.Watcher"]
+    assert len(lines) > 100
+    command = [sys.executable, "-m", "mypy", "--strict", "-c", "\n".join(lines)]
+    subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": str(packages)}, check=True)
 
 
 def test_the_installed_client_works_and_shares_no_file_with_the_whole_project(tmp_path: Path) -> None:
@@ -61,6 +73,7 @@ def test_the_installed_client_works_and_shares_no_file_with_the_whole_project(tm
         return {Path(file).parents[1] for file in files}
 
     assert origins() == {site / "kvcluster_client"}
+    check_types_of_released_paths(site / "kvcluster_client", tmp_path)
     for name in ("kvclient", "kvnode"):
         (site / name).symlink_to(source / name)
     assert origins() == {site}

@@ -5,8 +5,8 @@ import socket
 import grpc
 import pytest
 from kvclient import ConnectionFailedError
-from kvclient.connection import Connection, ConnectionOptions
-from kvclient.endpoints import parse_endpoint
+from kvclient._transport.connection import Connection, ConnectionOptions
+from kvclient._transport.endpoints import parse_endpoint
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])

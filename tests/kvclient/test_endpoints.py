@@ -1,7 +1,7 @@
 """Parsing of endpoints."""
 
 import pytest
-from kvclient.endpoints import Endpoint, parse_endpoint, parse_endpoints
+from kvclient._transport.endpoints import Endpoint, parse_endpoint, parse_endpoints
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ from contextlib import AsyncExitStack
 import kvclient
 import pytest
 from kvclient import AuthenticationFailedError, Credentials, TlsConfig, prefix
+from kvclient._services.follow import control
+from kvclient._transport.environment import Access
 from kvclient.aio import Client
-from kvclient.environment import Access
 from kvclient.errors import WatchCanceledError
-from kvclient.follow import control
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
 from kvtest.following import following

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 from kvclient import KvClientError, connection
-from kvclient.connection import ConnectionOptions, Connections
-from kvclient.endpoints import parse_endpoints
+from kvclient._transport.connection import ConnectionOptions, Connections
+from kvclient._transport.endpoints import parse_endpoints
 from kvclient.methods import RANGE
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode

@@ -1,9 +1,9 @@
 """Sizes, durations, quotes and JSON are formatted like in etcdctl."""
 
 import pytest
-from kvclient.output.go_text import duration, quoted, size
-from kvclient.output.gojson import dumps, message_fields
 from kvnode.pb import kv_pb2, rpc_pb2
+from kvtools.output.go_text import duration, quoted, size
+from kvtools.output.gojson import dumps, message_fields
 
 
 @pytest.mark.parametrize(

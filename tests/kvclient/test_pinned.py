@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from kvclient._services.pinned import ConnectionLostError, pinned
 from kvclient.aio import Client
-from kvclient.pinned import ConnectionLostError, pinned
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
 

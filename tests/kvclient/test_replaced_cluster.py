@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from kvclient import WatchCanceledError
+from kvclient._transport.connection import ConnectionOptions
 from kvclient.aio import Client
-from kvclient.connection import ConnectionOptions
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, until

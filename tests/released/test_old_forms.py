@@ -40,3 +40,16 @@ from kvclient.console import edits
 assert edits.weigh is count_keys
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_moved_modules_keep_their_attributes_pickles_and_loggers():
+    program = r"""
+import pickle, kvclient.sync
+assert kvclient.watch.Watcher is kvclient.Watcher
+assert kvclient.forking.gate.Gate and kvclient.follow.errors.FollowError
+assert pickle.loads(b"ckvclient._state\nState\n.") is kvclient.sync.State
+assert pickle.loads(b"ckvclient._update\nDeletion\n(Vdelete\ntR.") is kvclient.sync.DELETE
+for name in "watch lease session tenure queueing changes callbacks _tracker _registration _mistakes".split():
+    assert getattr(kvclient, name).logger.name == f"kvclient.{name}"
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -17,14 +17,14 @@ from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isfunc
 from types import FrameType, FunctionType
 from typing import Any, Self
 
-from kvclient import client as asynchronous
 from kvclient import sync
 from kvclient._compat.awaiting import awaits_result, drops_result
 from kvclient._compat.pending import Pending
-from kvclient.connection import ConnectionOptions
-from kvclient.endpoints import DEFAULT_ENDPOINT
-from kvclient.environment import FollowedSecret
-from kvclient.lease import LeaseCalls
+from kvclient._services import client as asynchronous
+from kvclient._services.lease import LeaseCalls
+from kvclient._transport.connection import ConnectionOptions
+from kvclient._transport.endpoints import DEFAULT_ENDPOINT
+from kvclient._transport.environment import FollowedSecret
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 

@@ -1,4 +1,7 @@
-"""Lets programs import modules by the paths that they were released under."""
+"""Lets programs import modules by the paths that they were released under.
+
+``kvclient-stubs`` does the same for type checkers.  Loggers keep the released paths as their names.
+"""
 
 import sys
 from collections.abc import Sequence
@@ -7,10 +10,19 @@ from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
 from types import ModuleType
 
-__all__ = ["MovedModules"]
+__all__ = ["MovedModules", "has_moved"]
 
 #: Released path -> present path.  A package's line also covers those of its modules that have none.
 _MOVED = {
+    "kvclient._mistakes": "kvclient._base.mistakes",
+    "kvclient._one_stream": "kvclient._recipes.one_stream",
+    "kvclient._receipts": "kvclient._services.receipts",
+    "kvclient._registration": "kvclient._recipes.registration",
+    "kvclient._state": "kvclient._recipes.state",
+    "kvclient._tracker": "kvclient._recipes.tracker",
+    "kvclient._update": "kvclient._recipes.update",
+    "kvclient.arguments": "kvclient._base.arguments",
+    "kvclient.auth": "kvclient._services.auth",
     "kvclient.backup": "kvtools.backup",
     "kvclient.backup.download": "kvtools.changes.download",
     "kvclient.backup.errors": "kvtools.changes.errors",
@@ -18,15 +30,48 @@ _MOVED = {
     "kvclient.backup.reader": "kvtools.changes.reader",
     "kvclient.backup.sparing": "kvtools.changes.prefer_follower",
     "kvclient.backup.threads": "kvtools.changes.threads",
+    "kvclient.callbacks": "kvclient._services.callbacks",
+    "kvclient.changes": "kvclient._services.changes",
+    "kvclient.channel": "kvclient._transport.channel",
     "kvclient.cli": "kvtools.ctl",
+    "kvclient.client": "kvclient._services.client",
+    "kvclient.cluster": "kvclient._services.cluster",
+    "kvclient.connection": "kvclient._transport.connection",
     "kvclient.console": "kvtools.console",
     "kvclient.dumps": "kvtools.dumps",
+    "kvclient.election": "kvclient._recipes.election",
+    "kvclient.endpoints": "kvclient._transport.endpoints",
+    "kvclient.environment": "kvclient._transport.environment",
     "kvclient.follow": "kvtools.migrate",
+    "kvclient.follow.control": "kvclient._services.follow.control",
+    "kvclient.follow.errors": "kvclient._services.follow.errors",
     "kvclient.follow.passing": "kvtools.migrate.forwarding",
+    "kvclient.forking": "kvclient._transport.forking",
+    "kvclient.grpc_errors": "kvclient._transport.grpc_errors",
+    "kvclient.history": "kvclient._services.history",
+    "kvclient.holders": "kvclient._recipes.holders",
+    "kvclient.lease": "kvclient._services.lease",
+    "kvclient.lock": "kvclient._recipes.lock",
+    "kvclient.maintenance": "kvclient._services.maintenance",
+    "kvclient.mirror": "kvclient._recipes.mirror",
     "kvclient.offline": "kvtools.offline",
+    "kvclient.output": "kvtools.output",
+    "kvclient.pickling": "kvclient._base.pickling",
+    "kvclient.pinned": "kvclient._services.pinned",
+    "kvclient.queueing": "kvclient._recipes.queueing",
+    "kvclient.quotas": "kvclient._services.quotas",
+    "kvclient.real_time": "kvclient._base.real_time",
+    "kvclient.relocation": "kvclient._transport.relocation",
+    "kvclient.repeating": "kvclient._transport.repeating",
+    "kvclient.session": "kvclient._recipes.session",
+    "kvclient.snapshot_file": "kvtools.snapshot_file",
     "kvclient.stores": "kvtools.stores",
     "kvclient.sync.awaiting": "kvclient._compat.awaiting",
     "kvclient.sync.either": "kvclient._compat.either",
+    "kvclient.takeover": "kvclient._services.takeover",
+    "kvclient.tasks": "kvclient._base.tasks",
+    "kvclient.tenure": "kvclient._recipes.tenure",
+    "kvclient.watch": "kvclient._services.watch",
 }
 #: Released path of a moved module -> released name -> present name.
 _RENAMED = {
@@ -62,18 +107,27 @@ class MovedModules:
         present = import_module(_present_path(module.__name__))
         if hasattr(present, "__path__"):
             # With the present package's folder, Python would load each of its modules a second time.
-            vars(module)["__getattr__"] = lambda name: (
-                import_module(path)
-                if (path := f"{module.__name__}.{name}") in _RENAMED
-                else getattr(present, name)
-            )
+            module.__class__ = _MovedPackage
         else:
             for released, name in _RENAMED.get(module.__name__, {}).items():
                 setattr(present, released, getattr(present, name))
             sys.modules[module.__name__] = present
 
 
+class _MovedPackage(ModuleType):
+    def __getattr__(self, name: str) -> object:
+        if (path := f"{self.__name__}.{name}") in _RENAMED or has_moved(path):
+            return import_module(path)
+        return getattr(sys.modules[_present_path(self.__name__)], name)
+
+
+def has_moved(name: str) -> bool:
+    return name in _MOVED
+
+
 def _present_path(name: str) -> str:
     """Return the present path of a released module, or "" if it hasn't moved."""
-    released = max((each for each in _MOVED if f"{name}.".startswith(f"{each}.")), key=len, default="")
+    released = name
+    while released and released not in _MOVED:
+        released = released.rpartition(".")[0]
     return released and _MOVED[released] + name.removeprefix(released)

@@ -5,31 +5,31 @@ from datetime import datetime
 from functools import partial
 from typing import overload
 
-from kvclient import client
-from kvclient._receipts import RECEIPTS
-from kvclient._registration import REGISTRATION_TTL_S, Registration
-from kvclient._state import State
-from kvclient._tracker import STALE_AFTER_S, Tracker
-from kvclient._update import DELETE, UPDATE_TIMEOUT_S, NewValue, NewValues, Records, Update
+from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, refusing
+from kvclient._recipes.election import Election
+from kvclient._recipes.lock import Mutex
+from kvclient._recipes.mirror import Mirror
+from kvclient._recipes.registration import REGISTRATION_TTL_S, Registration
+from kvclient._recipes.session import DEFAULT_TTL_S, Session
+from kvclient._recipes.state import State
+from kvclient._recipes.tenure import OnLost
+from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
+from kvclient._recipes.update import DELETE, UPDATE_TIMEOUT_S, NewValue, NewValues, Records, Update
+from kvclient._services import client
+from kvclient._services.auth import AuthCalls
+from kvclient._services.callbacks import check_callback
+from kvclient._services.changes import OnChange, Watch
+from kvclient._services.cluster import ClusterCalls
+from kvclient._services.history import HistoryCalls, When
+from kvclient._services.maintenance import MaintenanceCalls
+from kvclient._services.quotas import QuotaCalls
+from kvclient._services.receipts import RECEIPTS
+from kvclient._services.watch import WatchBatch, Watcher
+from kvclient._transport.connection import Connections
 from kvclient.aio._view import View
 from kvclient.aio.leases import Candidate, Lease, Leases, Lock
-from kvclient.arguments import LOCK_TIMEOUT_ADVICE, also_named, refusing
-from kvclient.auth import AuthCalls
-from kvclient.callbacks import check_callback
-from kvclient.changes import OnChange, Watch
-from kvclient.cluster import ClusterCalls
-from kvclient.connection import Connections
-from kvclient.election import Election
-from kvclient.history import HistoryCalls, When
 from kvclient.keys import as_bytes, as_text, prefix
-from kvclient.lock import Mutex
-from kvclient.maintenance import MaintenanceCalls
-from kvclient.mirror import Mirror
-from kvclient.quotas import QuotaCalls
 from kvclient.records import Record
-from kvclient.session import DEFAULT_TTL_S, Session
-from kvclient.tenure import OnLost
-from kvclient.watch import WatchBatch, Watcher
 
 __all__ = [
     "DELETE",

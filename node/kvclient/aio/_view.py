@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Self
 
-from kvclient._state import State
-from kvclient._tracker import Tracker
-from kvclient.callbacks import notify_async
+from kvclient._base.tasks import in_background
+from kvclient._recipes.state import State
+from kvclient._recipes.tracker import Tracker
+from kvclient._services.callbacks import notify_async
 from kvclient.errors import ClientClosedError, KvClientError
-from kvclient.tasks import in_background
 
 __all__ = ["View"]
 

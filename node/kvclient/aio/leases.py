@@ -4,15 +4,15 @@ import asyncio
 import threading
 from typing import Self
 
-from kvclient.arguments import also_named
-from kvclient.client import Client
+from kvclient._base.arguments import also_named
+from kvclient._recipes.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
+from kvclient._recipes.queueing import first_in
+from kvclient._recipes.session import DEFAULT_TTL_S
+from kvclient._recipes.tenure import OnLost
+from kvclient._services.client import Client
+from kvclient._services.lease import LeaseCalls
 from kvclient.errors import LockHeldError, LockLostError
-from kvclient.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
-from kvclient.lease import LeaseCalls
-from kvclient.queueing import first_in
 from kvclient.records import Record
-from kvclient.session import DEFAULT_TTL_S
-from kvclient.tenure import OnLost
 
 __all__ = ["Candidate", "Lease", "Leases", "Lock"]
 

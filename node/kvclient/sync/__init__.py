@@ -16,30 +16,30 @@ from typing import Self, overload
 
 from kvnode.pb import rpc_pb2
 
-from kvclient import client as asynchronous
-from kvclient._receipts import RECEIPTS
-from kvclient._registration import REGISTRATION_TTL_S
-from kvclient._registration import Registration as AsyncRegistration
-from kvclient._state import State
-from kvclient._tracker import STALE_AFTER_S, Tracker
-from kvclient._update import DELETE, UPDATE_TIMEOUT_S, NewValue, NewValues, Records, Update
-from kvclient.arguments import LOCK_TIMEOUT_ADVICE, also_named, check_watch, refusing
-from kvclient.callbacks import check_callback
-from kvclient.changes import OnChange
-from kvclient.connection import ConnectionOptions
-from kvclient.endpoints import DEFAULT_ENDPOINT
-from kvclient.environment import FollowedSecret, client_from_env
-from kvclient.history import When
+from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, check_watch, refusing
+from kvclient._recipes.registration import REGISTRATION_TTL_S
+from kvclient._recipes.registration import Registration as AsyncRegistration
+from kvclient._recipes.session import DEFAULT_TTL_S
+from kvclient._recipes.state import State
+from kvclient._recipes.tenure import OnLost
+from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
+from kvclient._recipes.update import DELETE, UPDATE_TIMEOUT_S, NewValue, NewValues, Records, Update
+from kvclient._services import client as asynchronous
+from kvclient._services.callbacks import check_callback
+from kvclient._services.changes import OnChange
+from kvclient._services.history import When
+from kvclient._services.receipts import RECEIPTS
+from kvclient._transport.connection import ConnectionOptions
+from kvclient._transport.endpoints import DEFAULT_ENDPOINT
+from kvclient._transport.environment import FollowedSecret, client_from_env
 from kvclient.keys import Keys, as_bytes, as_text, prefix
 from kvclient.records import Record
-from kvclient.session import DEFAULT_TTL_S
 from kvclient.sync._registration import Registration
 from kvclient.sync._view import View
 from kvclient.sync.leases import Election, Lease, Lock
 from kvclient.sync.quotas import Quotas
 from kvclient.sync.runner import Runner
 from kvclient.sync.watches import Watch
-from kvclient.tenure import OnLost
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
-from kvclient import _registration
+from kvclient._recipes import registration as _registration
 from kvclient.errors import ClientClosedError
 from kvclient.sync.runner import Runner
 

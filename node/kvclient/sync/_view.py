@@ -8,11 +8,11 @@ from functools import partial
 from operator import is_not
 from typing import Self
 
-from kvclient._state import State
-from kvclient._tracker import Tracker
-from kvclient.callbacks import notify
+from kvclient._base.real_time import monotonic
+from kvclient._recipes.state import State
+from kvclient._recipes.tracker import Tracker
+from kvclient._services.callbacks import notify
 from kvclient.errors import ClientClosedError, KvClientError
-from kvclient.real_time import monotonic
 from kvclient.sync.runner import Runner
 
 __all__ = ["View"]

@@ -8,15 +8,15 @@ import os
 import threading
 from typing import Self
 
-from kvclient.arguments import also_named
-from kvclient.callbacks import check_callback, notify
-from kvclient.client import Client
+from kvclient._base.arguments import also_named
+from kvclient._recipes.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
+from kvclient._recipes.queueing import first_in
+from kvclient._recipes.tenure import OnLost
+from kvclient._services.callbacks import check_callback, notify
+from kvclient._services.client import Client
 from kvclient.errors import LockHeldError, LockLostError
-from kvclient.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
-from kvclient.queueing import first_in
 from kvclient.records import Record
 from kvclient.sync.runner import Runner
-from kvclient.tenure import OnLost
 
 __all__ = ["Election", "Lease", "Lock"]
 

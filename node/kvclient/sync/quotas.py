@@ -2,7 +2,7 @@
 
 from kvnode.pb import quota_pb2 as pb
 
-from kvclient.quotas import QuotaCalls
+from kvclient._services.quotas import QuotaCalls
 from kvclient.sync.runner import Runner
 
 __all__ = ["Quotas"]

@@ -10,11 +10,11 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Final, Generic, TypeVar
 
-from kvclient.connection import Connections
+from kvclient._base.real_time import monotonic
+from kvclient._base.tasks import stop_renewing
+from kvclient._transport.connection import Connections
+from kvclient._transport.forking import FORKS
 from kvclient.errors import ClientClosedError, KvClientError, without_frames
-from kvclient.forking import FORKS
-from kvclient.real_time import monotonic
-from kvclient.tasks import stop_renewing
 
 __all__ = ["Runner"]
 

@@ -6,13 +6,13 @@ import threading
 from collections import deque
 from typing import Self
 
-from kvclient.callbacks import notify
-from kvclient.changes import NOT_ITERABLE, OnChange, log_failure
+from kvclient._services.callbacks import notify
+from kvclient._services.changes import NOT_ITERABLE, OnChange, log_failure
+from kvclient._services.watch import Watcher
+from kvclient._transport.forking import FORKS
 from kvclient.errors import ClientClosedError, KvClientError
-from kvclient.forking import FORKS
 from kvclient.records import Change
 from kvclient.sync.runner import Runner
-from kvclient.watch import Watcher
 
 __all__ = ["Watch"]
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.pinned import pinned
 from kvclient.errors import ClientClosedError, KvClientError
-from kvclient.pinned import pinned
 
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Catalog, Snapshot

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvnode.pb.history_pb2 import HistoryStatusResponse
 
 from kvtools.changes.continuity import history_of

@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.history import Ancestry, NoHistoryError, Position, ancestry
 from kvclient.errors import ClientClosedError, CompactedError, KvClientError, PermissionDeniedError
-from kvclient.history import Ancestry, NoHistoryError, Position, ancestry
 from kvclient.keys import everything
 
 from kvtools.backup.archive import Archive, Manifest

@@ -1,6 +1,6 @@
 """Names that version 0.2.0 has released.  New code uses `generations` and `changes.continuity`."""
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog

@@ -10,9 +10,9 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.pinned import pinned
 from kvclient.errors import CompactedError, KvClientError
-from kvclient.pinned import pinned
 from kvnode.backup.changes import Hash, Kind
 
 from kvtools.backup.archive import Archive

@@ -12,7 +12,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvclient.output.printer import RestoredSnapshot
 from kvnode.backup.changes import Change, decode_changes
 from kvnode.backup.replay import Replay
 from kvnode.storage.directories import replacing
@@ -27,6 +26,7 @@ from kvtools.backup.plan import Plan, Request, plan_restore
 from kvtools.changes.errors import BackupError, DamagedFileError
 from kvtools.changes.threads import read_ahead
 from kvtools.offline import SnapshotFileError, restore_snapshot
+from kvtools.output.printer import RestoredSnapshot
 from kvtools.stores import WrongKeyError
 
 __all__ = ["Restored", "replay_of", "replayed", "restore_directory", "restore_file"]

@@ -7,11 +7,11 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.history import NoHistoryError
+from kvclient._services.maintenance import SnapshotChunk
+from kvclient._services.pinned import pinned
 from kvclient.errors import CompactedError, KvClientError
-from kvclient.history import NoHistoryError
-from kvclient.maintenance import SnapshotChunk
-from kvclient.pinned import pinned
 from kvnode.backup.changes import Hash
 from kvnode.storage.errors import SnapshotError
 from kvnode.storage.snapshots import SnapshotReader

@@ -8,9 +8,9 @@ import logging
 from functools import partial
 from typing import Final
 
-from kvclient.client import Client
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvnode.pb.follow_pb2 import FollowState, FollowStatusResponse
 
 from kvtools.backup.listing import Barrier, Listing

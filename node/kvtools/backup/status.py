@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from kvclient._base.pickling import loads_old_pickles
 from kvclient.errors import KvClientError
-from kvclient.pickling import loads_old_pickles
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Catalog, Snapshot

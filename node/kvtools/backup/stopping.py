@@ -5,9 +5,9 @@ import logging
 from contextlib import suppress
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._transport.repeating import is_temporary
 from kvclient.errors import KvClientError
-from kvclient.repeating import is_temporary
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvnode.pb.kv_pb2 import KeyValue
 
 from kvtools.backup.archive import Archive, Progress

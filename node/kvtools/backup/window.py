@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from kvclient.pickling import loads_old_pickles
+from kvclient._base.pickling import loads_old_pickles
 
 from kvtools.backup.holes import merged
 from kvtools.backup.names import Segments, Snapshot

@@ -12,9 +12,9 @@ from enum import StrEnum
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.history import Ancestry, NoHistoryError, Position, ancestry, position_of
 from kvclient.errors import CompactedError, KvClientError
-from kvclient.history import Ancestry, NoHistoryError, Position, ancestry, position_of
 from kvclient.keys import everything, from_key
 from kvclient.methods import MEMBER_LIST
 from kvnode.pb.history_pb2 import HistoryStatusResponse, Lineage

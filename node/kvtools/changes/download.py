@@ -6,7 +6,7 @@ from contextlib import aclosing, asynccontextmanager
 from itertools import takewhile
 from pathlib import Path
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvnode.backup.replay import is_about_users
 from kvnode.etcd_files.opening import open_snapshot
 from kvnode.storage.errors import StorageError

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 
 __all__ = ["spare_leader"]

@@ -16,12 +16,12 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.quotas import NoQuotasError
+from kvclient._services.watch import WatchBatch, Watcher
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import everything
 from kvclient.methods import ROLE_LIST, USER_LIST
-from kvclient.quotas import NoQuotasError
-from kvclient.watch import WatchBatch, Watcher
 from kvnode.backup.changes import UNKNOWN_TTL_S, Change, Kind, encode_events, encode_leases, encode_records
 from kvnode.backup.replay import auth_state
 from kvnode.pb.rpc_pb2 import AuthRoleListRequest, AuthUserListRequest, ResponseHeader

@@ -2,8 +2,8 @@
 
 from contextlib import aclosing
 
+from kvclient._services.pinned import pinned
 from kvclient.keys import prefix
-from kvclient.pinned import pinned
 
 from kvtools.console.messages import Answers, RefusedError
 from kvtools.console.store import Store

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvclient.keys import as_bytes
-from kvclient.output.go_text import size
 
 from kvtools.console.messages import Json, to_wire
 from kvtools.load.report import ORDERS, Forecast, Load, Report, Space
+from kvtools.output.go_text import size
 
 __all__ = ["summary_of"]
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvclient.client import Client
-from kvclient.cluster import role_of
+from kvclient._services.client import Client
+from kvclient._services.cluster import role_of
 from kvclient.errors import KvClientError, PermissionDeniedError
 from kvnode.pb import rpc_pb2
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from aiohttp import WSCloseCode, web
 from aiohttp.typedefs import Handler
-from kvclient.client import Client
+from kvclient._services.client import Client
 
 from kvtools.console.calls import Calls
 from kvtools.console.metrics import Fetch

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import KeyRange, everything, prefix
 from kvnode.pb import kv_pb2, rpc_pb2

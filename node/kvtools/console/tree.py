@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack, aclosing
 from itertools import groupby
 from typing import Final
 
+from kvclient._services.watch import Watcher
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import prefix_end
-from kvclient.watch import Watcher
 from kvnode.pb import kv_pb2
 from kvnode.status import StatusCode
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import click
-from kvclient.output.stdout import flush, for_stderr
 
 from kvtools.ctl.commands import (
     KvctlCommand,
@@ -19,6 +18,7 @@ from kvtools.ctl.commands import (
 from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, Session, describe, say
 from kvtools.ctl.values import HEX_ID, REVISION
+from kvtools.output.stdout import flush, for_stderr
 
 # With the names of `commands` and `options` that were released here.
 __all__ = [
@@ -173,9 +173,10 @@ def _quietly(action: Callable[[], None]) -> None:
 
 def _report(error: Exception) -> int:
     from kvclient.errors import KvClientError
-    from kvclient.output.printer import UnsupportedFormatError
     from kvnode.base.permissions import permission_advice
     from kvnode.system import UnsupportedSystemError
+
+    from kvtools.output.printer import UnsupportedFormatError
 
     match error:
         case click.exceptions.NoArgsIsHelpError():

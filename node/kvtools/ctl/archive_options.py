@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from kvclient.output.printer import UnsupportedFormatError
 
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
+from kvtools.output.printer import UnsupportedFormatError
 
 if TYPE_CHECKING:
     from kvtools.backup.archive import Archive

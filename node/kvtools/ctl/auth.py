@@ -1,12 +1,12 @@
 """auth enable, disable, status."""
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
-from kvclient.output.printer import AnswerView
-from kvclient.output.stdout import write_line
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import session
+from kvtools.output.printer import AnswerView
+from kvtools.output.stdout import write_line
 
 __all__ = ["auth"]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 
 from kvtools.ctl.archive_options import (
     GENERATION,

@@ -12,15 +12,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import prefix as prefix_range
-from kvclient.output.go_text import quoted
-from kvclient.output.stdout import flush, write_line
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, Session, session
 from kvtools.ctl.values import DURATION
+from kvtools.output.go_text import quoted
+from kvtools.output.stdout import flush, write_line
 
 __all__ = ["check"]
 

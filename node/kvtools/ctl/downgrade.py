@@ -1,11 +1,11 @@
 """downgrade validate, enable, cancel."""
 
 import click
-from kvclient.maintenance import DowngradeAction
-from kvclient.output.printer import AnswerView
+from kvclient._services.maintenance import DowngradeAction
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import session
+from kvtools.output.printer import AnswerView
 
 __all__ = ["downgrade"]
 

@@ -117,10 +117,9 @@ def hashkv(path: Path, rev: int, scratch: Path | None) -> None:
 
 
 def _print(documents: Iterator[dict[str, object]]) -> None:
-    from kvclient.output.gojson import dumps
-    from kvclient.output.stdout import write_line
-
     from kvtools.offline import SnapshotFileError
+    from kvtools.output.gojson import dumps
+    from kvtools.output.stdout import write_line
 
     try:
         for document in documents:

@@ -6,12 +6,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.errors import ConnectionFailedError, KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
-from kvclient.output.printer import EndpointHash, EndpointHealth, EndpointStatus
-from kvclient.output.stdout import for_stderr
 from kvnode.pb import rpc_pb2
 from kvnode.pb.follow_pb2 import FollowState
 from kvnode.status import StatusCode
@@ -19,6 +17,8 @@ from kvnode.status import StatusCode
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import REVISION
+from kvtools.output.printer import EndpointHash, EndpointHealth, EndpointStatus
+from kvtools.output.stdout import for_stderr
 
 __all__ = ["ask_each", "check_quorum", "chosen_endpoints", "endpoint", "follow_state"]
 

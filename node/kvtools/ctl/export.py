@@ -11,10 +11,9 @@ from shutil import copyfileobj, copymode
 from stat import S_ISREG
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.pinned import pinned
 from kvclient.keys import as_bytes
-from kvclient.output.printer import UnsupportedFormatError
-from kvclient.pinned import pinned
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.directories import replacing
 
@@ -25,6 +24,7 @@ from kvtools.ctl.values import REVISION, TIME
 from kvtools.keyfiles.entries import Format
 from kvtools.keyfiles.export import Encoder, export_keys, present_revision
 from kvtools.keyfiles.reading import format_of
+from kvtools.output.printer import UnsupportedFormatError
 
 __all__ = ["export"]
 

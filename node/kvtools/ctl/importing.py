@@ -6,10 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError, PermissionDeniedError
 from kvclient.keys import as_bytes, as_text
-from kvclient.output.printer import UnsupportedFormatError
 
 from kvtools.backup.rollback.plan import Mode, Outcome
 from kvtools.backup.rollback.sources import Past
@@ -23,6 +22,7 @@ from kvtools.ctl.snapshot import progress
 from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, joined
 from kvtools.keyfiles.export import begins_like_export
 from kvtools.keyfiles.reading import SortedEntries, format_of, read_entries
+from kvtools.output.printer import UnsupportedFormatError
 
 __all__ = ["import_"]
 

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix
-from kvclient.output.go_text import quoted
-from kvclient.output.printer import AnswerView, RangeView
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import say, session
 from kvtools.ctl.values import HEX_ID, REVISION, TIME, TTL
+from kvtools.output.go_text import quoted
+from kvtools.output.printer import AnswerView, RangeView
 
 if TYPE_CHECKING:
-    from kvclient.client import Client
+    from kvclient._services.client import Client
 
 __all__ = [
     "compaction",

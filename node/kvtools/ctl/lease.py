@@ -5,14 +5,14 @@ from contextlib import aclosing, contextmanager
 from typing import Final
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError, LeaseNotFoundError
-from kvclient.output.printer import AnswerView
-from kvclient.output.stdout import flush, write_line
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, describe, session
 from kvtools.ctl.values import HEX_ID
+from kvtools.output.printer import AnswerView
+from kvtools.output.stdout import flush, write_line
 
 __all__ = ["lease"]
 

@@ -11,17 +11,17 @@ from itertools import takewhile
 from typing import Any, Final
 
 import click
-from kvclient.client import Client
-from kvclient.election import Election
+from kvclient._recipes.election import Election
+from kvclient._recipes.lock import Mutex
+from kvclient._recipes.session import Session
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
-from kvclient.lock import Mutex
-from kvclient.output.printer import RangeView
-from kvclient.output.stdout import flush
-from kvclient.session import Session
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn
+from kvtools.output.printer import RangeView
+from kvtools.output.stdout import flush
 
 __all__ = ["elect", "lock"]
 

@@ -4,10 +4,8 @@ import time
 from pathlib import Path
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
-from kvclient.output.go_text import duration
-from kvclient.output.printer import EndpointDefrag
 from kvnode import __version__
 from kvnode.base.version import ETCD_VERSION
 
@@ -17,6 +15,8 @@ from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.unused import warn_of_options
 from kvtools.ctl.values import HEX_ID
+from kvtools.output.go_text import duration
+from kvtools.output.printer import EndpointDefrag
 
 __all__ = ["alarm", "defrag", "help_", "move_leader", "options", "version"]
 

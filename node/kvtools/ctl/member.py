@@ -3,17 +3,18 @@
 from typing import TYPE_CHECKING
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
-from kvclient.output.printer import AnswerView
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import HEX_ID
+from kvtools.output.printer import AnswerView
 
 if TYPE_CHECKING:
-    from kvclient.output.printer import AnyResponse
     from kvnode.pb import rpc_pb2
+
+    from kvtools.output.printer import AnyResponse
 
 __all__ = ["member"]
 

@@ -11,12 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.errors import KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
-from kvclient.output.printer import UnsupportedFormatError
-from kvclient.output.stdout import write_line
 from kvclient.tokens import Credentials
 from kvnode.pb.follow_pb2 import FollowState, FollowStatusResponse
 
@@ -25,6 +23,8 @@ from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.unused import warn_of_lone_password, warn_of_options
 from kvtools.ctl.values import DURATION
+from kvtools.output.printer import UnsupportedFormatError
+from kvtools.output.stdout import write_line
 
 if TYPE_CHECKING:
     from kvtools.migrate.follower import Follower

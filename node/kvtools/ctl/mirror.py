@@ -4,14 +4,14 @@ import asyncio
 from typing import Any, Final
 
 import click
-from kvclient.client import Client
-from kvclient.mirror import Mirror
-from kvclient.output.stdout import flush, write_line
+from kvclient._recipes.mirror import Mirror
+from kvclient._services.client import Client
 from kvclient.tokens import Credentials
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import ask_password, session
 from kvtools.ctl.unused import warn_of_lone_password
+from kvtools.output.stdout import flush, write_line
 
 __all__ = ["make_mirror"]
 

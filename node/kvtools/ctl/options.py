@@ -3,11 +3,11 @@
 from typing import Any
 
 import click
-from kvclient.endpoints import DEFAULT_ENDPOINT
-from kvclient.output.formats import FORMATS
+from kvclient._transport.endpoints import DEFAULT_ENDPOINT
 
 from kvtools.ctl.session import Session, warn
 from kvtools.ctl.values import DURATION, KEEPALIVE
+from kvtools.output.formats import FORMATS
 
 __all__ = ["global_options"]
 

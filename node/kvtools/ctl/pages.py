@@ -6,7 +6,7 @@ import ssl
 from contextlib import closing
 from typing import Final
 
-from kvclient.endpoints import Endpoint, Tunnel
+from kvclient._transport.endpoints import Endpoint, Tunnel
 from kvclient.tls import TlsConfig
 
 __all__ = ["fetch"]

@@ -12,9 +12,8 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from kvclient.output.go_text import duration
-
 from kvtools.ctl.plain_grpc import PlainGrpc, fields
+from kvtools.output.go_text import duration
 
 __all__ = ["probe"]
 

@@ -8,16 +8,16 @@ from decimal import Decimal
 from typing import Any, Final
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.keys import as_bytes, as_text
-from kvclient.output.go_text import size
-from kvclient.output.printer import UnsupportedFormatError
-from kvclient.output.stdout import for_stderr, write_line
-from kvclient.output.table import TablePrinter
 from kvnode.pb.quota_pb2 import QuotaRule, QuotaUsage, QuotaUsageResponse
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.output.go_text import size
+from kvtools.output.printer import UnsupportedFormatError
+from kvtools.output.stdout import for_stderr, write_line
+from kvtools.output.table import TablePrinter
 
 __all__ = ["quota"]
 

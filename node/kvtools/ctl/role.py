@@ -4,14 +4,14 @@ from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
 import click
-from kvclient.auth import Access
+from kvclient._services.auth import Access
 from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix, prefix_end
-from kvclient.output.go_text import quoted
-from kvclient.output.printer import AnswerView
 from kvnode.pb import auth_pb2, rpc_pb2
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import session, warn
+from kvtools.output.go_text import quoted
+from kvtools.output.printer import AnswerView
 
 __all__ = ["role", "role_view"]
 

@@ -4,7 +4,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from kvclient.output.printer import UnsupportedFormatError
 
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Point
@@ -24,6 +23,7 @@ from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_for, tally
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
+from kvtools.output.printer import UnsupportedFormatError
 
 __all__ = ["rollback", "undelete"]
 

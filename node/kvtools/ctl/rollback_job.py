@@ -8,11 +8,10 @@ from contextlib import ExitStack, aclosing, nullcontext, suppress
 from pathlib import Path
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.history import NoHistoryError, UnknownTimeError
 from kvclient.errors import CompactedError, FutureRevisionError, KvClientError
-from kvclient.history import NoHistoryError, UnknownTimeError
 from kvclient.keys import as_bytes
-from kvclient.output.stdout import is_terminal
 from kvnode.pb.history_pb2 import Hole
 from kvnode.pb.kv_pb2 import KeyValue
 
@@ -30,6 +29,7 @@ from kvtools.ctl.key_progress import key_progress
 from kvtools.ctl.rollback_link import Link
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
+from kvtools.output.stdout import is_terminal
 
 __all__ = ["Job"]
 

@@ -5,11 +5,11 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack, suppress
 from typing import Any, TypeVar
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.pinned import pinned
+from kvclient._services.watch import Watcher
 from kvclient.errors import KvClientError
 from kvclient.keys import prefix as prefix_range
-from kvclient.pinned import pinned
-from kvclient.watch import Watcher
 
 from kvtools.backup.rollback.rounds import can_reconnect, is_transient, status_of
 from kvtools.changes.continuity import member_ids

@@ -7,18 +7,19 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 import click
-from kvclient.endpoints import DEFAULT_ENDPOINT, parse_endpoint
+from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoint
 
 from kvtools.ctl.event_loop import runner
 
 if TYPE_CHECKING:
-    from kvclient.client import Client
-    from kvclient.connection import ConnectionOptions
-    from kvclient.environment import Access
+    from kvclient._services.client import Client
+    from kvclient._transport.connection import ConnectionOptions
+    from kvclient._transport.environment import Access
     from kvclient.errors import KvClientError
-    from kvclient.output.printer import Printer
     from kvclient.tls import TlsConfig
     from kvclient.tokens import Credentials
+
+    from kvtools.output.printer import Printer
 
 __all__ = [
     "CommandFailedError",
@@ -94,7 +95,7 @@ class Session:
         Raises:
             click.UsageError: An endpoint or a TLS option is wrong.
         """
-        from kvclient.environment import FollowedSecret
+        from kvclient._transport.environment import FollowedSecret
 
         given = self._given = self._given or self._access()
         try:
@@ -118,7 +119,7 @@ class Session:
             self._given = replace(self._given, user=credentials.user, password=credentials.password)
 
     def _access(self) -> "Access":
-        from kvclient.environment import Access
+        from kvclient._transport.environment import Access
 
         return Access(
             endpoints=self.endpoint_list if self.endpoints else (),
@@ -137,7 +138,7 @@ class Session:
         Raises:
             click.UsageError: An endpoint or a TLS option is wrong.
         """
-        from kvclient.client import Client
+        from kvclient._services.client import Client
 
         if self.discovery_srv:
             raise click.UsageError("--discovery-srv is not supported: use --endpoints")
@@ -177,7 +178,7 @@ class Session:
 
     def connecting(self) -> "ConnectionOptions":
         """Return the connection options."""
-        from kvclient.connection import ConnectionOptions
+        from kvclient._transport.connection import ConnectionOptions
 
         return ConnectionOptions(
             dial_timeout_s=self.dial_timeout_s,
@@ -230,12 +231,12 @@ class Session:
 
         Without that option, the format is ``for_people`` on a terminal, and simple elsewhere.
         """
-        from kvclient.output.formats import printer_for
-        from kvclient.output.stdout import is_terminal
+        from kvtools.output.formats import printer_for
+        from kvtools.output.stdout import is_terminal
 
         is_free = self.write_out is None and not self.etcd_name  # Scripts also run `docker exec -t`.
         if is_free and for_people == "table" and is_terminal() and not self.is_hex:
-            from kvclient.output.table import TablePrinter
+            from kvtools.output.table import TablePrinter
 
             return TablePrinter(fits_window=True)
         return printer_for(self.write_out or "simple", is_hex=self.is_hex)

@@ -8,18 +8,18 @@ from pathlib import Path
 from typing import Final
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.history import NoHistoryError
+from kvclient._services.maintenance import SnapshotFormat
 from kvclient.errors import KvClientError
-from kvclient.history import NoHistoryError
-from kvclient.maintenance import SnapshotFormat
-from kvclient.output.printer import SavedFile
-from kvclient.output.stdout import write_line
-from kvclient.snapshot_file import save_snapshot
 from kvnode.base.permissions import permission_advice
 from kvnode.status import StatusCode
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, describe, session
+from kvtools.output.printer import SavedFile
+from kvtools.output.stdout import write_line
+from kvtools.snapshot_file import save_snapshot
 
 __all__ = ["progress", "restore", "snapshot"]
 
@@ -105,7 +105,7 @@ def status(file: Path) -> None:
         raise CommandFailedError(str(error)) from None
     options = session()
     if options.etcd_name and options.write_out == "table":
-        from kvclient.output.table import TablePrinter
+        from kvtools.output.table import TablePrinter
 
         TablePrinter().etcdutl_status(found)
     else:

@@ -3,10 +3,9 @@
 from dataclasses import replace
 
 import click
-from kvclient.client import Client
-from kvclient.cluster import role_of
+from kvclient._services.client import Client
+from kvclient._services.cluster import role_of
 from kvclient.errors import KvClientError
-from kvclient.output.printer import ClusterState, MemberState
 from kvnode.pb import rpc_pb2
 from kvnode.pb.history_pb2 import Lineage
 from kvnode.status import StatusCode
@@ -14,6 +13,7 @@ from kvnode.status import StatusCode
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.endpoint import ask_each, check_quorum
 from kvtools.ctl.session import CommandFailedError, say, session
+from kvtools.output.printer import ClusterState, MemberState
 
 __all__ = ["status"]
 

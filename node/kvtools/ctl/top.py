@@ -7,9 +7,7 @@ from dataclasses import asdict
 from typing import Final
 
 import click
-from kvclient.client import Client
-from kvclient.output.printer import UnsupportedFormatError
-from kvclient.output.stdout import flush, is_terminal, write_line
+from kvclient._services.client import Client
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, session
@@ -17,6 +15,8 @@ from kvtools.ctl.top_screen import Screen
 from kvtools.ctl.values import DURATION
 from kvtools.load.report import ORDERS, Report
 from kvtools.load.survey import survey
+from kvtools.output.printer import UnsupportedFormatError
+from kvtools.output.stdout import flush, is_terminal, write_line
 
 __all__ = ["top"]
 

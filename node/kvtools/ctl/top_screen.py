@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from kvclient.output.stdout import is_terminal
 from rich.cells import cell_len
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
@@ -18,6 +17,7 @@ from rich.text import Text
 
 from kvtools.load.report import Report
 from kvtools.load.view import Table, lines_of, tables_of
+from kvtools.output.stdout import is_terminal
 
 if sys.platform != "win32":
     import termios

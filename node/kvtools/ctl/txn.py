@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from typing import Final
 
 import click
-from kvclient.output.printer import TxnViews
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.stdin import read_line, remaining_lines
 from kvtools.ctl.txn_grammar import TransactionText, parse_compare, parse_operation
+from kvtools.output.printer import TxnViews
 
 __all__ = ["txn"]
 

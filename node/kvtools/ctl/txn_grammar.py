@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from typing import cast
 
 import click
-from kvclient.output.printer import RangeView
 from kvclient.txn import Sign, compare_create, compare_lease, compare_mod, compare_value, compare_version
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl import kv
 from kvtools.ctl.unused import check_global_options
 from kvtools.ctl.values import BLANKS, split_words, unquote
+from kvtools.output.printer import RangeView
 
 __all__ = ["Operation", "TransactionText", "parse_compare", "parse_operation"]
 

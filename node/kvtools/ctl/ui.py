@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, say, session, warn

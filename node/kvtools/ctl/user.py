@@ -3,15 +3,15 @@
 from typing import Final
 
 import click
-from kvclient.client import Client
-from kvclient.output.go_text import quoted
-from kvclient.output.printer import AnswerView
-from kvclient.output.stdout import write_line
+from kvclient._services.client import Client
 
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.role import role_view
 from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.stdin import read_line, remaining_lines
+from kvtools.output.go_text import quoted
+from kvtools.output.printer import AnswerView
+from kvtools.output.stdout import write_line
 
 __all__ = ["user"]
 

@@ -10,12 +10,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import click
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.watch import WatchBatch, Watcher
 from kvclient.errors import CompactedError, WatchCanceledError
 from kvclient.keys import KeyRange
-from kvclient.output.go_text import quoted
-from kvclient.output.stdout import flush, for_stderr
-from kvclient.watch import WatchBatch, Watcher
 from kvnode.pb import kv_pb2
 
 from kvtools.ctl.commands import KvctlCommand
@@ -23,6 +21,8 @@ from kvtools.ctl.kv import key_range_of
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.ctl.unused import check_global_options, warn_of_options
 from kvtools.ctl.values import TIME, split_words
+from kvtools.output.go_text import quoted
+from kvtools.output.stdout import flush, for_stderr
 
 __all__ = ["run_for_events", "watch"]
 

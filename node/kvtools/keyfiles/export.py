@@ -6,7 +6,7 @@ from contextlib import aclosing
 from json.encoder import encode_basestring
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.keys import prefix as prefix_range
 from kvnode.pb.kv_pb2 import KeyValue
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final, TypeVar
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import as_text
 from kvnode.pb import rpc_pb2

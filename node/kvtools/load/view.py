@@ -4,9 +4,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from kvclient.output.go_text import quoted, size
-
 from kvtools.load.report import GROWTH_S, Cpu, Growth, Load, Memory, Quota, Report, Space
+from kvtools.output.go_text import quoted, size
 
 __all__ = ["Line", "Table", "lines_of", "tables_of"]
 

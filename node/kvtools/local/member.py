@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Final, Protocol
 
-from kvclient.real_time import monotonic
+from kvclient._base.real_time import monotonic
 
 from kvtools.local.leftovers import LEFTOVERS
 from kvtools.local.ports import LOOPBACK

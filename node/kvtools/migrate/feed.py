@@ -5,7 +5,7 @@ from collections import deque
 from contextlib import aclosing
 from typing import Final
 
-from kvclient.follow.errors import FollowError
+from kvclient._services.follow.errors import FollowError
 from kvnode.backup.changes import Change, Kind
 from kvnode.pb.follow_pb2 import FollowRequest
 

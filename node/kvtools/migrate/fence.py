@@ -13,10 +13,10 @@ from collections import Counter
 from contextlib import aclosing, suppress
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.errors import KvClientError, NoSpaceError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvclient.methods import ALARM, DELETE_RANGE, LEASE_GRANT, MEMBER_LIST
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 from kvnode.pb.rpc_pb2 import (

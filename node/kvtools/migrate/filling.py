@@ -13,9 +13,9 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Final
 
-from kvclient.client import Client
-from kvclient.follow import control
-from kvclient.follow.errors import OtherSourceError
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import OtherSourceError
 from kvnode.backup.changes import Change, Kind, encode_leases, encode_records
 from kvnode.backup.replay import is_about_users
 from kvnode.etcd_files.opening import open_snapshot

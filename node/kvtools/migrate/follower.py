@@ -11,7 +11,10 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError, SwitchedError
+from kvclient._services.pinned import ConnectionLostError, pinned
 from kvclient.errors import (
     AuthenticationFailedError,
     ClientClosedError,
@@ -19,9 +22,6 @@ from kvclient.errors import (
     KvClientError,
     PermissionDeniedError,
 )
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError, SwitchedError
-from kvclient.pinned import ConnectionLostError, pinned
 from kvnode.backoff import Backoff
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 from kvnode.status import StatusCode

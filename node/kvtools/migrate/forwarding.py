@@ -7,10 +7,10 @@ from typing import Final
 
 from grpc import aio
 from kvclient import methods
-from kvclient.client import Client
-from kvclient.connection import error_from_rpc
+from kvclient._services.client import Client
+from kvclient._services.pinned import ConnectionLostError
+from kvclient._transport.connection import error_from_rpc
 from kvclient.errors import ClientClosedError, ConnectionFailedError, KvClientError, was_refused
-from kvclient.pinned import ConnectionLostError
 from kvnode.pb.follow_pb2 import RelayAnswer, RelayCall
 from kvnode.pb.rpc_pb2 import CompactionRequest, CompactionResponse, RangeResponse, ResponseHeader
 from kvnode.status import StatusCode

@@ -6,10 +6,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvclient.client import Client
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError, OtherSourceError
-from kvclient.history import position_of
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError, OtherSourceError
+from kvclient._services.history import position_of
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 
 from kvtools.changes.continuity import (

@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack, suppress
 from typing import Final
 
 from grpc import aio
-from kvclient.client import Client
-from kvclient.connection import error_from_rpc
+from kvclient._services.client import Client
+from kvclient._transport.connection import error_from_rpc
 from kvclient.errors import KvClientError
 from kvclient.methods import MEMBER_LIST
 from kvclient.tokens import token_metadata

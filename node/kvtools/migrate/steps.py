@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from kvclient.client import Client
-from kvclient.follow.control import step
-from kvclient.follow.errors import SwitchedError
+from kvclient._services.client import Client
+from kvclient._services.follow.control import step
+from kvclient._services.follow.errors import SwitchedError
 from kvnode.pb.follow_pb2 import FollowRequest, FollowResponse, FollowState
 
 __all__ = ["PART_BYTES", "Steps"]

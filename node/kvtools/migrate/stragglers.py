@@ -8,8 +8,8 @@ import asyncio
 import math
 from typing import Final, NamedTuple
 
-from kvclient.client import Client
-from kvclient.follow.errors import FollowError
+from kvclient._services.client import Client
+from kvclient._services.follow.errors import FollowError
 
 from kvtools.changes.continuity import auth_revision_of
 from kvtools.changes.reader import current

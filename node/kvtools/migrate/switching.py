@@ -8,10 +8,10 @@ import asyncio
 import logging
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.errors import CompactedError, FutureRevisionError, KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvclient.keys import everything
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 

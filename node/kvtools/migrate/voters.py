@@ -1,6 +1,6 @@
 """Keeps the follower off readers.  All writes wait for the follower, and none may wait for a reader."""
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 
 __all__ = ["prefer_voter"]
 

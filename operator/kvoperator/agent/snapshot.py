@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from kvclient import KvClientError
+from kvclient._services.maintenance import SnapshotChunk
 from kvclient.aio import Client
-from kvclient.maintenance import SnapshotChunk
 from kvclient.tokens import Credentials
 from kvtools.stores import Key, pack
 

@@ -14,9 +14,9 @@ from functools import partial
 from typing import Final
 
 from kvclient import KvClientError
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.aio import Client
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvnode.pb.follow_pb2 import FollowState
 from kvtools.changes.threads import in_thread
 from kvtools.stores import DeniedError, StoreError, StoreOptions, open_store

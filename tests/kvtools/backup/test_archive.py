@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import everything, prefix
 from kvclient.tokens import Credentials

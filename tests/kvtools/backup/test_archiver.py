@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvtest.archives import NEVER, QUICK, archiving, back_up_and_restore, caught_up
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.e2e.s3 import running_s3

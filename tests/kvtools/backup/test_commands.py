@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.keys import prefix
 from kvnode.storage.identity import read_identity
 from kvtest.archives import NEVER

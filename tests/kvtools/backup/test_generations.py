@@ -11,8 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from kvclient.client import Client
-from kvclient.pinned import pinned
+from kvclient._services.client import Client
+from kvclient._services.pinned import pinned
 from kvclient.sync import Client as SyncClient
 from kvnode.storage.keyspace import user_key
 from kvtest.archives import QUICK, archiving, caught_up

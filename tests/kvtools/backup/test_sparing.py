@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S

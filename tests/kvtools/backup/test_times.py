@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvnode.backup.changes import Change, Kind
 from kvnode.backup.restore import restore
 from kvnode.etcd_files.opening import open_snapshot

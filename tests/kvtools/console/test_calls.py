@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
 
 import pytest
+from kvclient._transport.connection import ConnectionOptions
 from kvclient.aio import Client
-from kvclient.connection import ConnectionOptions
 from kvclient.errors import NoSpaceError, PermissionDeniedError
 from kvclient.keys import KeyRange, prefix
 from kvclient.tokens import Credentials

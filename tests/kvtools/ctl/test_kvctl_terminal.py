@@ -8,9 +8,9 @@ import tty
 from collections.abc import Callable
 
 import pytest
-from kvclient.output.stdout import visible
 from kvtest.commands import Finished
 from kvtest.processes import ClusterProcesses
+from kvtools.output.stdout import visible
 
 STORED = b"\x1b]0;title\x07 \xc2\x9b2J \x9b \r gr\xc3\xbc\xc3\x9f\tdich\r\n"
 

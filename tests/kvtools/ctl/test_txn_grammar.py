@@ -2,7 +2,6 @@
 
 import pytest
 from kvclient.keys import prefix
-from kvclient.output.printer import RangeView
 from kvclient.txn import (
     compare_create,
     compare_lease,
@@ -14,6 +13,7 @@ from kvclient.txn import (
 )
 from kvnode.pb import rpc_pb2
 from kvtools.ctl.txn_grammar import Operation, parse_compare, parse_operation
+from kvtools.output.printer import RangeView
 
 
 @pytest.mark.parametrize(

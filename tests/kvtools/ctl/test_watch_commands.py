@@ -4,7 +4,7 @@ import asyncio
 from asyncio.subprocess import Process
 
 import pytest
-from kvclient.watch import WatchBatch
+from kvclient._services.watch import WatchBatch
 from kvnode.pb import kv_pb2
 from kvtools.ctl.watch import run_for_events
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 from grpc import StatusCode, aio
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.aio import Client
 from kvclient.errors import CompactedError, KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvclient.keys import everything
 from kvclient.methods import ALARM
 from kvclient.tokens import Credentials

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError, KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvclient.methods import ALARM
 from kvclient.tokens import Credentials
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState

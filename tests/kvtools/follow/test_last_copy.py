@@ -10,10 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError, OtherSourceError
 from kvclient.aio import Client
 from kvclient.errors import KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError, OtherSourceError
 from kvclient.keys import everything
 from kvclient.methods import ROLE_LIST, TXN
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState

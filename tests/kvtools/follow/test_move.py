@@ -5,10 +5,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.aio import Client
 from kvclient.errors import CompactedError, KvClientError, LeaseNotFoundError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvclient.keys import everything, prefix
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 from kvclient import WatchCanceledError
+from kvclient._services.follow import control
+from kvclient._transport.connection import ConnectionOptions
 from kvclient.aio import Client
-from kvclient.connection import ConnectionOptions
-from kvclient.follow import control
 from kvtest.following import following
 from kvtest.waiting import DEADLINE_S
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from kvclient._services.follow import control
+from kvclient._services.follow.errors import FollowError
 from kvclient.aio import Client
 from kvclient.errors import KvClientError
-from kvclient.follow import control
-from kvclient.follow.errors import FollowError
 from kvnode.pb.follow_pb2 import FollowState
 from kvtest.following import contents, following
 from kvtest.processes import ClusterProcesses

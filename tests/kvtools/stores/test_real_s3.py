@@ -13,7 +13,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvtest.archives import back_up_and_restore
 from kvtest.buckets import use_dummy_credentials
 from kvtest.ports import free_port

@@ -9,10 +9,10 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.watch import Watcher
 from kvclient.errors import CompactedError
 from kvclient.keys import prefix as prefix_range
-from kvclient.watch import Watcher
 
 from kvtools.changes.errors import BackupError
 

@@ -6,7 +6,7 @@ from contextlib import aclosing
 from enum import Enum, StrEnum, auto
 from typing import Final, NamedTuple
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvnode.pb.kv_pb2 import KeyValue
 
 from kvtools.backup.rollback.sources import read_prefix

@@ -12,11 +12,11 @@ from contextlib import aclosing, nullcontext, suppress
 from itertools import islice
 from typing import Final
 
-from kvclient.client import Client
+from kvclient._services.client import Client
+from kvclient._services.history import Ancestry, NoHistoryError, ancestry, position_of
+from kvclient._services.pinned import ConnectionLostError, pinned
 from kvclient.errors import KvClientError
-from kvclient.history import Ancestry, NoHistoryError, ancestry, position_of
 from kvclient.keys import prefix as prefix_range
-from kvclient.pinned import ConnectionLostError, pinned
 from kvnode.pb.history_pb2 import HistoryStatusResponse
 from kvnode.status import StatusCode
 

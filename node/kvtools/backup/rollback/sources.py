@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from grpc import aio
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.keys import prefix as prefix_range
 from kvclient.methods import RANGE, RANGE_STREAM
 from kvclient.tokens import token_metadata

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final, NamedTuple
 
-from kvclient.client import Client
+from kvclient._services.client import Client
 from kvclient.errors import (
     AuthenticationFailedError,
     KvClientError,

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import click
@@ -99,8 +100,8 @@ def _takes(new: str, old: str) -> bool:
 
 
 def _client() -> Iterator[str]:
-    found = {each.name for each in pkgutil.iter_modules(kvclient.__path__)}
-    for path in ("kvclient", *(f"kvclient.{name}" for name in _CLIENT_MODULES if name in found)):
+    found = {name for name in _CLIENT_MODULES if find_spec(f"kvclient.{name}")}
+    for path in ("kvclient", *(f"kvclient.{name}" for name in found)):
         module = pkgutil.resolve_name(path)
         for name in module.__all__:
             yield from _with_members(f"{path}.{name}", getattr(module, name))

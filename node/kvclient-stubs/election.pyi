@@ -1,0 +1,1 @@
+from kvclient._recipes.election import *

@@ -1,0 +1,1 @@
+from kvclient._transport.forking.gate import *

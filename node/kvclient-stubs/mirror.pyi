@@ -1,0 +1,1 @@
+from kvclient._recipes.mirror import *

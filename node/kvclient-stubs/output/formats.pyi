@@ -1,0 +1,1 @@
+from kvtools.output.formats import *

@@ -1,0 +1,1 @@
+from kvtools.output.gojson import *

@@ -1,0 +1,1 @@
+from kvtools.output.json_printer import *

@@ -1,0 +1,1 @@
+from kvtools.output.message_printer import *

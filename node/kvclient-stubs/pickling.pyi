@@ -1,0 +1,1 @@
+from kvclient._base.pickling import *

@@ -1,0 +1,1 @@
+from kvclient._base.real_time import *

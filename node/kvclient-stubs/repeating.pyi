@@ -1,0 +1,1 @@
+from kvclient._transport.repeating import *

@@ -1,0 +1,1 @@
+from kvtools.snapshot_file import *

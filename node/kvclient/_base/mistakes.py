@@ -1,0 +1,46 @@
+"""Warns of results that released programs may rely on, but that are almost surely mistakes.
+
+These are log messages, because `warnings` would end programs that run with ``-Werror``.
+"""
+
+import logging
+import sys
+from functools import lru_cache
+
+from kvnode.pb import rpc_pb2
+
+__all__ = ["warn_of_denied_receipts", "warn_of_dropped_lease"]
+
+logger = logging.getLogger("kvclient._mistakes")
+
+
+def warn_of_denied_receipts(prefix: str) -> None:
+    logger.warning(
+        "this user may not write under %s, so update() usually can't tell what happened after a lost answer."
+        " Pass a prefix that it may write as receipts=, or None if you mean it",
+        prefix,
+    )
+
+
+def warn_of_dropped_lease(key: str | bytes) -> None:
+    _warn_once(
+        f"compare_and_swap has detached {key!r} from its lease, so the key no longer expires."
+        " Use update(), which keeps the lease, or pass lease=0 if you mean it"
+    )
+
+
+@lru_cache(maxsize=256)
+def _warn_once(text: str) -> None:
+    logger.warning("%s", text)
+
+
+def _is_true(response: rpc_pb2.TxnResponse) -> bool:
+    if not response.succeeded:
+        caller = sys._getframe(1)
+        place = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+        _warn_once(f"{place}: the result of txn() is true although its comparison failed; test .succeeded")
+    return True
+
+
+# Programs rely on getting the message itself, and protobuf allows no subclasses.
+rpc_pb2.TxnResponse.__bool__ = _is_true  # type: ignore[attr-defined]

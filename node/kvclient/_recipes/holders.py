@@ -1,0 +1,265 @@
+"""What the leases, locks and elections of `kvclient.sync` and `kvclient.aio` have in common.
+
+Threads or tasks that share such an object each have their own lease, so that one can't end another's.
+"""
+
+import os
+import weakref
+from abc import ABC, abstractmethod
+from dataclasses import dataclass, field
+
+from kvnode.pb import rpc_pb2
+
+from kvclient._base.arguments import check_seconds, whole_seconds
+from kvclient._recipes.election import Election
+from kvclient._recipes.lock import Mutex
+from kvclient._recipes.session import Session
+from kvclient._recipes.tenure import OnLost
+from kvclient._services.client import Client
+from kvclient.errors import LeaseNotFoundError, LockLostError, NotElectedError
+from kvclient.keys import as_bytes, as_text
+
+__all__ = ["BaseElection", "BaseLease", "BaseLock", "Holder", "Leased"]
+
+
+@dataclass(eq=False)
+class Holder:
+    """A session, the thread or task that has started it, and its lock or candidacy."""
+
+    session: Session
+    owner: weakref.ref[object]
+    tenure: Mutex | Election | None = None
+    was_lost: bool = False
+    pid: int = field(default_factory=os.getpid)
+
+    @property
+    def is_inherited(self) -> bool:
+        return self.pid != os.getpid()
+
+    @property
+    def is_lost(self) -> bool:
+        # A child doesn't learn when its parent loses the lease, so it must not rely on it.
+        return self.is_inherited or self.session.is_lost or bool(self.tenure and self.tenure.is_lost)
+
+    async def end(self) -> bool:
+        """Revoke the lease, which deletes the keys that depend on it.  Return whether nothing was lost."""
+        return await self.session.client._connections.releases.run(self._end())
+
+    async def _end(self) -> bool:
+        try:
+            if self.tenure:
+                await self.tenure._finish()
+        finally:
+            self.was_lost = not await self.session.close() or self.is_lost
+        return not self.was_lost
+
+
+class Leased(ABC):
+    """Base of objects that depend on a lease."""
+
+    def __init__(self, client: Client, ttl_s: int) -> None:
+        self._client = client
+        self._ttl_s = whole_seconds("ttl_s", ttl_s)
+        self._holders: list[Holder] = []
+        self._last: Holder | None = None
+
+    @abstractmethod
+    def _caller(self) -> object:
+        """Return the running thread or task."""
+
+    def _new_holder(self, lease_id: int = 0) -> Holder:
+        session = Session(self._client, ttl_s=self._ttl_s, lease_id=lease_id)
+        return Holder(session, weakref.ref(self._caller()))
+
+    def _current(self) -> Holder | None:
+        """Return the caller's holder, or else another one, or else the parent process's."""
+        me = self._caller()
+        return min(reversed(self._holders), key=lambda h: (h.is_inherited, h.owner() is not me), default=None)
+
+    def _own(self) -> Holder | None:
+        holder = self._current()
+        return None if holder is None or holder.is_inherited else holder
+
+    def _remove(self, holder: Holder) -> None:
+        holder.was_lost |= holder.is_lost and not holder.is_inherited
+        try:
+            self._holders.remove(holder)
+        except ValueError:  # It has got no lock, or another thread is ending it too.
+            return
+        self._last = holder
+
+
+class BaseLease(Leased):
+    _id = 0
+    #: The process whose next ``with`` block takes over the lease, instead of granting a new one.
+    _granted_by = 0
+
+    def _id_to_enter(self) -> int:
+        return self._id if self._granted_by == os.getpid() else 0
+
+    def _entered(self, holder: Holder) -> None:
+        self._id, self._granted_by = holder.session.lease_id, 0
+        self._holders.append(holder)
+
+    async def _grant(self) -> int:
+        granted = await self._client.lease.grant(self._ttl_s)
+        if not self._id:  # Otherwise another caller was faster, and this lease expires unused.
+            self._id, self._granted_by = granted.ID, os.getpid()
+        return self._id
+
+    async def _revoke(self) -> None:
+        for holder in self._holders.copy():
+            if holder.session.lease_id == self._id:
+                holder.session._reporters += 1  # The program wants this, so it needs no warning.
+        try:
+            await self._client._connections.releases.run(self._client.lease.revoke(self._id))
+        except LeaseNotFoundError:
+            pass
+        self._granted_by = 0
+
+    async def _keys(self, lease_id: int) -> list[str]:
+        return sorted(map(as_text, (await self._client.lease.time_to_live(lease_id, keys=True)).keys))
+
+
+class BaseLock(Leased):
+    def __init__(
+        self,
+        client: Client,
+        name: str,
+        ttl_s: int,
+        timeout_s: float | None,
+        on_lost: OnLost | None,
+        raise_if_lost: bool,
+    ) -> None:
+        super().__init__(client, ttl_s)
+        if timeout_s is not None:
+            check_seconds("timeout_s", timeout_s)
+        self._name = as_bytes(name, "the name of a lock")
+        self._timeout_s = timeout_s
+        self._on_lost = on_lost
+        self._raise_if_lost = raise_if_lost
+        # A caller must learn of its loss even if the next one holds this object's lock already.
+        self._latest_of: weakref.WeakKeyDictionary[object, Holder] = weakref.WeakKeyDictionary()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease may have expired, or the key was deleted.  Only ``acquire`` resets it."""
+        mine, current = self._latest_of.get(self._caller()), self._served()
+        if mine and mine.was_lost:
+            return True
+        if current:
+            return current.is_lost
+        return mine is None and bool(self._last and self._last.was_lost)
+
+    @property
+    def revision(self) -> int:
+        """A fencing token, higher for each holder.
+
+        Send it to other services, so that they can refuse requests from earlier holders.
+        """
+        holder = self._served() or self._last
+        return holder.tenure.revision if holder and holder.tenure else 0
+
+    @property
+    def held_condition(self) -> rpc_pb2.Compare:
+        """A condition for transactions: the caller still holds the lock.
+
+        Raises:
+            RuntimeError: The lock was not acquired, or was released.
+        """
+        holder = self._served()
+        if holder is None or holder.is_inherited or holder.tenure is None:
+            raise RuntimeError("the lock is not held")
+        return holder.tenure.held_condition
+
+    def _served(self) -> Holder | None:
+        """Return the holder for which the caller works.
+
+        If there are several, all but the last have lost the lock.  A thread or task that has not acquired it
+        may work for any of them, so it gets the first, unless that one's owner is gone or has a newer one.
+        """
+        current = self._current()
+        if current is None or current.owner() is self._caller():
+            return current
+        for holder in self._holders.copy():
+            if not holder.is_inherited and (owner := holder.owner()) and self._latest_of.get(owner) is holder:
+                return holder
+        return current
+
+    def _acquired(self) -> Holder:
+        if holder := self._own():
+            return holder
+        raise RuntimeError("the lock is not held")
+
+    def _wait_limit_s(self, blocking: bool, timeout: float | None) -> float | None:
+        if blocking not in (True, False):
+            raise TypeError(f"blocking must be True or False; for a timeout, write timeout={blocking!r}")
+        if timeout is not None and timeout != -1:
+            check_seconds("timeout", timeout)
+            if not blocking:
+                raise ValueError("a call with blocking=False doesn't wait, so it can't have a timeout")
+        if not blocking:
+            return 0
+        return self._timeout_s if timeout is None else None if timeout == -1 else timeout
+
+    async def _lock(self, holder: Holder, timeout_s: float | None) -> None:
+        holder.session._reporters += 1
+        holder.tenure = Mutex(holder.session, self._name, on_lost=self._on_lost)
+        await holder.tenure.lock(timeout_s=timeout_s)
+
+    def _add(self, holder: Holder) -> None:
+        self._holders.append(holder)
+        self._latest_of[self._caller()] = holder
+
+    async def _refresh(self, holder: Holder | None) -> None:
+        if not (holder and holder.tenure and await holder.tenure.owned()):
+            raise LockLostError("the lock is not held")
+        await self._client.lease.keep_alive_once(holder.session.lease_id)
+
+
+class BaseElection(Leased):
+    def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
+        super().__init__(client, ttl_s)
+        self._name = as_bytes(name, "the name of an election")
+        self._on_lost = on_lost
+        self._election = Election(Session(client), self._name)
+        self._is_elected = False
+        self._is_in_block = False
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease may have expired, or the key was deleted.  The next campaign resets it."""
+        holder = self._current()
+        return holder.is_lost if holder else bool(self._last and self._last.was_lost)
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this candidate was elected, has not resigned, and has not lost its lease."""
+        return self._is_elected and self._own() is not None and not self.is_lost
+
+    @property
+    def revision(self) -> int:
+        """A fencing token, higher for each leader; 0 unless this candidate was elected."""
+        return self._election.revision if self._is_elected else 0
+
+    @property
+    def held_condition(self) -> rpc_pb2.Compare:
+        """A condition for transactions: this candidate still leads.
+
+        Raises:
+            NotElectedError: It was not elected, or has resigned.
+        """
+        if not (self._is_elected and self._own()):
+            raise NotElectedError("election: not leader")
+        return self._election.held_condition
+
+    def _joined(self, holder: Holder) -> None:
+        self._is_elected = False
+        holder.session._reporters += 1
+        holder.tenure = self._election = Election(holder.session, self._name, on_lost=self._on_lost)
+        self._holders.append(holder)
+
+    def _leading(self) -> Election:
+        if not self.is_leader:
+            raise NotElectedError("election: not leader")
+        return self._election

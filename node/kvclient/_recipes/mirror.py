@@ -1,0 +1,110 @@
+"""Continuously copies one cluster's keys to another cluster."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from kvnode.pb import kv_pb2, rpc_pb2
+
+from kvclient._services.client import Client
+from kvclient.keys import as_bytes, everything, prefix
+from kvclient.txn import op_delete, op_put
+
+__all__ = ["Mirror"]
+
+#: Size of the largest transaction, unless one value is larger.  Servers refuse more than 1.5 MiB by default.
+_MAX_BYTES: Final = 2**20
+
+
+class Mirror:
+    """Copies keys and values, but not leases and revisions.
+
+    Args:
+        source: the cluster to read from.
+        destination: the cluster to write to.  Its other keys are not changed.
+        key_prefix: the prefix of the keys to copy; empty for all keys.
+        destination_prefix: replaces ``key_prefix`` at the destination.
+        start_revision: copy only changes from this revision on.  0 means all existing keys, then changes.
+        max_operations: the maximum per transaction at the destination.
+    """
+
+    def __init__(
+        self,
+        source: Client,
+        destination: Client,
+        *,
+        key_prefix: str | bytes = b"",
+        destination_prefix: str | bytes | None = None,
+        start_revision: int = 0,
+        max_operations: int = 128,
+    ) -> None:
+        if max_operations < 1:
+            raise ValueError(f"max_operations must be 1 or more, got {max_operations}")
+        self._source = source
+        self._destination = destination
+        self._prefix = as_bytes(key_prefix)
+        self._replacement = self._prefix if destination_prefix is None else as_bytes(destination_prefix)
+        self._next_revision = start_revision
+        self._max_operations = max_operations
+        self._keys = prefix(self._prefix) if self._prefix else everything()
+        self.copied = 0
+        """Keys written or deleted so far."""
+
+    async def run(self, *, on_base: Callable[[int], None] | None = None) -> None:
+        """Copy until cancelled.
+
+        Args:
+            on_base: called once, after the existing keys were copied, with their number.
+
+        Raises:
+            CompactedError: the next changes were compacted before they could be copied.
+            KvClientError: a write failed.
+        """
+        if self._next_revision <= 0:
+            await self._copy_base()
+            if on_base is not None:
+                on_base(self.copied)
+        async with self._source.watch(self._keys, start_revision=self._next_revision) as watcher:
+            async for batch in watcher:
+                await self._copy_events(batch.events)
+
+    async def _copy_base(self) -> None:
+        async for page in self._source.pages(self._keys):
+            if self._next_revision <= 0:
+                self._next_revision = page.header.revision + 1
+            await self._write(op_put(self._destination_key(kv.key), kv.value) for kv in page.kvs)
+
+    async def _copy_events(self, events: Sequence[kv_pb2.Event]) -> None:
+        """Copy each revision in one transaction, or in several if it is too large."""
+        operations: list[rpc_pb2.RequestOp] = []
+        last_revision = 0
+        for event in events:
+            revision = event.kv.mod_revision
+            if revision != last_revision:
+                await self._write(operations)
+                operations = []
+            last_revision = revision
+            key = self._destination_key(event.kv.key)
+            is_deletion = event.type == kv_pb2.Event.DELETE
+            operations.append(op_delete(key) if is_deletion else op_put(key, event.kv.value))
+        await self._write(operations)
+
+    async def _write(self, operations: Iterable[rpc_pb2.RequestOp]) -> None:
+        """Write in one transaction, or in several if it would be too large."""
+        together: list[rpc_pb2.RequestOp] = []
+        size = 0
+        for operation in operations:
+            added = operation.ByteSize()
+            if together and (len(together) == self._max_operations or size + added > _MAX_BYTES):
+                await self._send(together)
+                together, size = [], 0
+            together.append(operation)
+            size += added
+        if together:
+            await self._send(together)
+
+    async def _send(self, operations: Sequence[rpc_pb2.RequestOp]) -> None:
+        await self._destination.txn(success=operations)
+        self.copied += len(operations)
+
+    def _destination_key(self, key: bytes) -> bytes:
+        return self._replacement + key[len(self._prefix) :]

@@ -1,0 +1,24 @@
+"""A watch for callers that can read their keys again."""
+
+from kvnode.pb import rpc_pb2
+from kvnode.status import StatusCode
+
+from kvclient._services.watch import Watcher
+from kvclient._transport.connection import Connections
+from kvclient.errors import KvClientError
+from kvclient.keys import KeyRange
+
+__all__ = ["OneStream"]
+
+
+class OneStream(Watcher):
+    """Raises where a `Watcher` would reconnect, because that can't notice every restore."""
+
+    def __init__(self, connections: Connections, keys: KeyRange) -> None:
+        request = rpc_pb2.WatchCreateRequest(key=keys.key, range_end=keys.range_end)
+        super().__init__(connections, request, require_leader=True)
+
+    async def _establish(self) -> None:
+        if self._was_established:
+            raise KvClientError("the watch has lost its connection", code=StatusCode.UNAVAILABLE)
+        await super()._establish()

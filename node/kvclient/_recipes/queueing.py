@@ -1,0 +1,197 @@
+"""The queue used by locks and elections: keys under one prefix, in order of creation.
+
+Each waiter only waits for the deletion of the key before its own, so that a release wakes one waiter. The
+keys are those of etcd's recipes (``<name>/<lease ID in hexadecimal>``), so clients in other languages, and
+the servers' Lock and Election services, use the same queue.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from kvnode.pb import kv_pb2, rpc_pb2
+
+from kvclient._base.tasks import in_background
+from kvclient._services.client import Client, asynchronous
+from kvclient._transport.repeating import Repeater
+from kvclient.errors import CompactedError, KvClientError
+from kvclient.keys import KeyRange, as_bytes, as_text, prefix
+from kvclient.txn import compare_create, op_delete, op_get, op_put
+
+__all__ = [
+    "Place",
+    "delete_place",
+    "find",
+    "first_in",
+    "join",
+    "key_in",
+    "leave",
+    "wait_for_older",
+    "wait_to_be_first",
+    "wait_until_gone",
+]
+
+logger = logging.getLogger("kvclient.queueing")
+
+# The keys whose deletion got no answer yet, with the revisions of their creation.
+_unanswered: Final[WeakKeyDictionary[Client, dict[bytes, int]]] = WeakKeyDictionary()
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A place in the queue."""
+
+    key: bytes
+    create_revision: int
+    header: rpc_pb2.ResponseHeader
+    is_first: bool
+    value: bytes
+    """The key's value.  It may differ from the one passed to ``join`` if the lease already had a place."""
+
+
+def key_in(name: str | bytes, lease_id: int) -> bytes:
+    return _queue(name).key + f"{lease_id:x}".encode()
+
+
+async def join(
+    client: Client,
+    name: str | bytes,
+    lease_id: int,
+    value: bytes,
+    on_doubt: Callable[[], None] = lambda: None,
+) -> Place:
+    """Add the lease to the queue, or return the place that it already has.
+
+    ``on_doubt`` is called if a request may leave a key behind of which the caller doesn't learn.
+    """
+    client, queue, key = asynchronous(client), _queue(name), key_in(name, lease_id)
+    if left_revision := _unanswered.get(client, {}).get(key):
+        # Otherwise this call could take the old place, and the deletion could arrive afterwards.
+        await delete_place(client, key, left_revision)
+    oldest = rpc_pb2.RequestOp(
+        request_range=rpc_pb2.RangeRequest(
+            key=queue.key,
+            range_end=queue.range_end,
+            limit=1,
+            sort_order=rpc_pb2.RangeRequest.ASCEND,
+            sort_target=rpc_pb2.RangeRequest.CREATE,
+        )
+    )
+    repeater, is_settled = Repeater(client._connections), False
+    is_new, put = compare_create(key, "=", 0), op_put(key, value, lease_id=lease_id)
+    joining = in_background(repeater.send(lambda: client.txn([is_new], [put, oldest], [op_get(key), oldest])))
+    try:
+        await asyncio.wait([joining])  # cancelling this wait leaves the task running
+        is_settled = True
+    except asyncio.CancelledError:
+        # The key may already be in the queue, and would hold up the others until the lease ends.
+        await asyncio.wait([joining])
+        with contextlib.suppress(KvClientError):
+            if (response := joining.result()).succeeded:
+                await delete_place(client, key, response.header.revision)
+            is_settled = True
+        raise
+    finally:
+        joining.cancel()
+        if repeater.is_in_doubt or not is_settled:
+            on_doubt()
+    response = joining.result()
+    create_revision = response.header.revision
+    if not response.succeeded:
+        (mine,) = response.responses[0].response_range.kvs
+        create_revision, value = mine.create_revision, mine.value
+    owners = response.responses[1].response_range.kvs
+    is_first = not owners or owners[0].create_revision == create_revision
+    return Place(key, create_revision, response.header, is_first, value)
+
+
+async def wait_for_older(client: Client, name: str | bytes, create_revision: int) -> None:
+    """Wait until the queue has no key that was created before ``create_revision``."""
+    queue = _queue(name)
+    while True:
+        response = await client.range(
+            queue,
+            limit=1,
+            sort_order=rpc_pb2.RangeRequest.DESCEND,
+            sort_target=rpc_pb2.RangeRequest.CREATE,
+            max_create_revision=create_revision - 1,
+        )
+        if not response.kvs:
+            return
+        if not response.kvs[0].lease:
+            logger.warning(
+                "the lock or election %r waits until the key %r is deleted, which never expires."
+                " Every key under %r counts as a holder, so choose a name that no data uses",
+                *(as_text(text) for text in (as_bytes(name), response.kvs[0].key, queue.key)),
+            )
+        await _deleted(client, response.kvs[0].key, response.header.revision + 1)
+
+
+async def wait_to_be_first(client: Client, name: str | bytes, place: Place) -> rpc_pb2.ResponseHeader | None:
+    """Wait until the queue has no older key.  Return None if it doesn't have this place either."""
+    await wait_for_older(client, name, place.create_revision)
+    return await find(client, place)
+
+
+async def wait_until_gone(client: Client, place: Place) -> None:
+    while header := await find(client, place):
+        await _deleted(client, place.key, header.revision + 1)
+
+
+async def find(client: Client, place: Place) -> rpc_pb2.ResponseHeader | None:
+    """Read the place's key.  Return the header of the answer, or None if the place is gone."""
+    mine = await client.range(place.key)
+    is_there = mine.kvs and mine.kvs[0].create_revision == place.create_revision
+    return mine.header if is_there else None
+
+
+async def leave(client: Client, place: Place) -> bool:
+    """Remove a place from the queue.  Return whether it was still there.
+
+    Cancelling the caller doesn't stop this, because the key would hold up others until its lease ends.
+    """
+    return await delete_place(client, place.key, place.create_revision) is not False
+
+
+async def delete_place(client: Client, key: bytes, create_revision: int) -> bool | None:
+    """Like `leave`.  Return None if the key was gone, but an unanswered attempt may have deleted it."""
+    client = asynchronous(client)
+    unanswered = _unanswered.setdefault(client, {})
+    unanswered[key] = max(create_revision, unanswered.get(key, 0))
+
+    async def delete() -> bool | None:
+        repeater, is_same = Repeater(client._connections), compare_create(key, "=", create_revision)
+        response = await repeater.send(lambda: client.txn([is_same], [op_delete(key)]))
+        if unanswered.get(key) == create_revision:
+            del unanswered[key]
+        return None if repeater.is_in_doubt and not response.succeeded else response.succeeded
+
+    return await client._connections.releases.run(delete())
+
+
+async def first_in(client: Client, name: str | bytes) -> rpc_pb2.RangeResponse:
+    """Return the oldest key of the queue."""
+    return await client.range(
+        _queue(name),
+        limit=1,
+        sort_order=rpc_pb2.RangeRequest.ASCEND,
+        sort_target=rpc_pb2.RangeRequest.CREATE,
+    )
+
+
+async def _deleted(client: Client, key: bytes, from_revision: int) -> None:
+    try:
+        async with client.watch(key, start_revision=from_revision, no_puts=True) as watcher:
+            async for batch in watcher:
+                if any(event.type == kv_pb2.Event.DELETE for event in batch.events):
+                    return
+    except CompactedError:
+        pass  # The caller checks the queue again.
+
+
+def _queue(name: str | bytes) -> KeyRange:
+    return prefix(as_bytes(name) + b"/")

@@ -1,0 +1,127 @@
+"""A lease that is renewed as long as its holder lives.  Locks and elections use it."""
+
+import asyncio
+import logging
+from math import inf
+from typing import Self
+from weakref import WeakValueDictionary
+
+from kvclient._base import real_time as time
+from kvclient._base.arguments import NO_LEASE_YET, whole_seconds
+from kvclient._base.tasks import in_background
+from kvclient._services.client import Client, asynchronous
+from kvclient._services.lease import LeaseKeeper
+from kvclient._transport.repeating import is_temporary
+from kvclient.errors import KvClientError, LeaseNotFoundError
+
+__all__ = ["DEFAULT_TTL_S", "Session"]
+
+logger = logging.getLogger("kvclient.session")
+
+DEFAULT_TTL_S = 60
+_REVOKE_PAUSE_S = 0.5
+
+
+class Session(LeaseKeeper):
+    """Keeps a lease alive inside an ``async with`` block and revokes it at the end.
+
+    Without ``async with``, call ``start`` and ``close``.  A lock or a campaign also starts its session.
+
+    If the holder dies or is disconnected, the lease expires after ``ttl_s``.  That releases all locks and
+    ends all candidacies of the session.
+
+    Args:
+        ttl_s: the lease's TTL; the servers may raise a very short one.
+        lease_id: an existing lease to use instead of a new one.
+    """
+
+    def __init__(self, client: Client, *, ttl_s: int = DEFAULT_TTL_S, lease_id: int = 0) -> None:
+        super().__init__(client.lease, lease_id or NO_LEASE_YET)
+        self.client = client
+        self._ttl_s = whole_seconds("ttl_s", ttl_s)
+        self._is_revoked = False
+        self._starting = asyncio.Lock()
+        self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        #: By name, the tasks that try to get a lock or to be elected, with their `cancelling()` at the start.
+        self._attempts: dict[bytes, dict[asyncio.Task[object], int]] = {}
+        #: The names of the locks and elections that are held, by their objects.
+        self._tenures: dict[object, bytes] = {}
+        self._sweeps: WeakValueDictionary[bytes, asyncio.Task[None]] = WeakValueDictionary()
+
+    async def start(self) -> None:
+        """Get a lease and begin to renew it, unless the session has started already."""
+        async with self._starting:
+            if self._task is None:
+                expires_s, ttl_s = inf, 0
+                if not self.lease_id or self._is_revoked:
+                    sent_at_s = time.monotonic()
+                    granted = await self.client.lease.grant(self._ttl_s)
+                    if time.monotonic() > sent_at_s + granted.TTL / 2:  # It would soon count as lost.
+                        sent_at_s = time.monotonic()
+                        await self.client.lease.keep_alive_once(granted.ID)
+                    self.lease_id, expires_s, ttl_s = granted.ID, sent_at_s + granted.TTL, granted.TTL
+                    self._is_revoked = False
+                self._start_renewing(expires_s, ttl_s)
+
+    async def close(self) -> bool:
+        """Revoke the lease.  Return False if it was lost before, or if the session was not running.
+
+        If the cluster doesn't answer, this logs a warning, and the client keeps trying in the background.
+        """
+        if (renewing := self._task) is None:
+            return False
+        was_lost = self.is_lost
+        if was_lost and not renewing.done():
+            self._warn_of_loss("it was not renewed in time")
+        self._task, self._is_revoked = None, True
+        renewing.cancel()
+        releases = asynchronous(self.client)._connections.releases
+        return await releases.run(self._revoke(self.lease_id, was_lost))
+
+    async def orphan(self) -> None:
+        """Stop renewing the lease without revoking it, so that another process can renew it."""
+        try:
+            await super().__aexit__()
+        finally:
+            self._task = None
+
+    async def granted_id(self) -> int:
+        """Return ``lease_id``, after starting the session if it has no lease yet."""
+        if not self.lease_id:
+            await self.start()
+        return self.lease_id
+
+    def turn(self, name: bytes) -> asyncio.Lock:
+        """Return the lock that this session's tasks take for ``name``.  The cluster can't tell them apart."""
+        return self._turns.setdefault(name, asyncio.Lock())
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _revoke(self, lease_id: int, was_lost: bool) -> bool:
+        try:
+            await self.client.lease.revoke(lease_id)
+        except LeaseNotFoundError as error:
+            if not was_lost:
+                self._warn_of_loss(str(error))
+            return False
+        except KvClientError as error:
+            text = "the lease %x was not revoked, so its locks and keys may stay until it expires: %s"
+            logger.warning(text, lease_id, str(error))
+            in_background(self._revoke_later(lease_id))
+        return not was_lost
+
+    async def _revoke_later(self, lease_id: int) -> None:
+        async with asyncio.timeout(max(self._ttl_s, DEFAULT_TTL_S)):
+            while True:
+                await asyncio.sleep(_REVOKE_PAUSE_S)
+                try:
+                    await self.client.lease.revoke(lease_id)
+                    return
+                except KvClientError as error:
+                    if not is_temporary(error):
+                        return

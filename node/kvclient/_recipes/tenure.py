@@ -1,0 +1,225 @@
+"""Notices when the holder of a lock, or the leader of an election, loses its place."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final, TypeAlias
+
+from kvnode.backoff import Backoff
+from kvnode.pb import rpc_pb2
+
+from kvclient._base.arguments import check_type
+from kvclient._base.tasks import in_background
+from kvclient._recipes.queueing import (
+    Place,
+    delete_place,
+    find,
+    join,
+    key_in,
+    wait_to_be_first,
+    wait_until_gone,
+)
+from kvclient._recipes.session import Session
+from kvclient._services.callbacks import check_callback, notify_async
+from kvclient._transport.repeating import is_temporary
+from kvclient.errors import KvClientError
+from kvclient.keys import as_text
+from kvclient.txn import compare_create
+
+__all__ = ["OnLost", "Tenure"]
+
+logger = logging.getLogger("kvclient.tenure")
+
+OnLost: TypeAlias = Callable[[], object]
+
+# Most locks are released sooner, and then cost no watch.  This is also the pause between two watches.
+_WATCH_AFTER_S: Final = 0.25
+_CLEANUP_POLL_S: Final = 0.01
+# With pauses that grow to 2 s, these reads take a minute.
+_SWEEP_READS: Final = 35
+_GONE: Final = "its lease has ended, or its key was deleted"
+
+
+class Tenure:
+    """Base of `Mutex` and `Election`: the time during which a session is the first in a queue."""
+
+    def __init__(self, session: Session, name: bytes, on_lost: OnLost | None) -> None:
+        check_type("session", session, Session, "a Session, such as Session(client)")
+        check_callback("on_lost", on_lost)
+        self._session = session
+        self._name = name
+        self._on_lost = on_lost
+        self._held: Place | None = None
+        self._was_lost = False
+        #: The watch of the key, and the session's renewals.  The place is lost when one of them ends.
+        self._guards: list[asyncio.Task[None]] = []
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the session has ended, or the key was deleted.  It stays true after the release."""
+        return self._was_lost or (self._held is not None and self._session.is_lost)
+
+    @property
+    def held_condition(self) -> rpc_pb2.Compare:
+        """A condition for transactions: this session still holds the lock, or leads.
+
+        Raises:
+            RuntimeError: It was not acquired, or was released.
+        """
+        if (place := self._held) is None:
+            raise RuntimeError("the lock is not held")
+        return compare_create(place.key, "=", place.create_revision)
+
+    async def owned(self) -> bool:
+        """Ask the cluster whether this session holds the lock, or leads."""
+        place = self._held
+        if place is None or self.is_lost:
+            return False
+        is_there = await find(self._session.client, place) is not None
+        if not is_there and place is self._held:
+            self._lose()
+        return is_there
+
+    @asynccontextmanager
+    async def _attempt(self) -> AsyncIterator[None]:
+        """Wait for the session's cancelled attempts, which delete the key that this one would use."""
+        attempts, name = self._session._attempts, self._name
+        # Polled, because a timeout inside an attempt takes its cancellation back, and that attempt goes on.
+        while any(other.cancelling() > count for other, count in attempts.get(name, {}).items()):
+            await asyncio.sleep(_CLEANUP_POLL_S)
+        task = asyncio.current_task()
+        assert task is not None
+        attempts.setdefault(name, {})[task] = task.cancelling()
+        try:
+            yield
+        finally:
+            del attempts[name][task]
+            if not attempts[name]:
+                del attempts[name]
+
+    async def _join(self, value: bytes) -> Place:
+        session = self._session
+        return await join(session.client, self._name, await session.granted_id(), value, self._start_sweep)
+
+    async def _wait_for_turn(self, place: Place) -> rpc_pb2.ResponseHeader | None:
+        """Wait to be first.  Return None if the place is gone then, or as soon as the session is lost."""
+        session = self._session
+        if (renewing := session._task) is None:
+            # It may have been closed while the answer with the place was on its way.
+            return None if session._is_revoked else await wait_to_be_first(session.client, self._name, place)
+        waiting = in_background(self._wait_through_outages(place))
+        try:
+            await asyncio.wait([waiting, renewing], return_when=asyncio.FIRST_COMPLETED)
+            if not (session.is_lost or session._is_revoked):
+                await asyncio.wait([waiting])  # An orphaned session waits on.
+            # After an outage, the cluster extends even a lease that its session has given up.
+            return waiting.result() if waiting.done() and not session.is_lost else None
+        finally:
+            waiting.cancel()
+
+    async def _wait_through_outages(self, place: Place) -> rpc_pb2.ResponseHeader | None:
+        while True:
+            try:
+                return await wait_to_be_first(self._session.client, self._name, place)
+            except KvClientError as error:
+                if not is_temporary(error):
+                    raise
+            await asyncio.sleep(_WATCH_AFTER_S)
+
+    def _start_sweep(self) -> None:
+        session = self._session
+        if earlier := session._sweeps.get(self._name):
+            earlier.cancel()
+        if session._task is not None:
+            session._sweeps[self._name] = in_background(self._sweep(session._task))
+
+    async def _sweep(self, renewing: asyncio.Task[None]) -> None:
+        """Delete a key that an unanswered request leaves behind.  The session would keep it alive forever."""
+        session, name, backoff, reads = self._session, self._name, Backoff(0.05, 2), 0
+        while reads < _SWEEP_READS and not renewing.done():
+            with suppress(KvClientError):
+                found = await session.client.get(key_in(name, session.lease_id))
+                is_wanted = name in session._attempts or name in session._tenures.values()
+                if found and not is_wanted and session._task is renewing:
+                    await delete_place(session.client, found.key, found.create_revision)
+                reads += 1
+            await asyncio.wait([renewing], timeout=backoff.take_s())
+
+    def _begin(self, place: Place, *, was_lost: bool = False) -> None:
+        self._stop_guarding()
+        self._held, self._was_lost = place, was_lost
+        self._session._tenures[self] = self._name
+        self._guards = [in_background(self._watch_key(place)), *filter(None, [self._session._task])]
+        for guard in self._guards:
+            guard.add_done_callback(self._guard_ended)
+
+    async def _leave(self, place: Place) -> bool:
+        """Delete the key, and return whether it was still there.  After an error, the tenure goes on."""
+        was_lost = self.is_lost
+        held, self._held = self._held, None
+        self._stop_guarding()
+        try:
+            was_there = await self._delete(place)
+        except KvClientError:
+            if held and not self._held:
+                self._begin(held, was_lost=self._was_lost)
+            raise
+        if was_there is None:
+            was_there = not was_lost
+        if held and not was_there:
+            self._lose()
+        return was_there
+
+    async def _delete(self, place: Place) -> bool | None:
+        try:
+            return await delete_place(self._session.client, place.key, place.create_revision)
+        except (KvClientError, asyncio.CancelledError):
+            self._start_sweep()
+            raise
+
+    async def _finish(self) -> None:
+        """Check the key for the last time, before the end of the session deletes it."""
+        self._stop_guarding()
+        if sweep := self._session._sweeps.get(self._name):
+            sweep.cancel()
+        try:
+            with suppress(KvClientError):  # Without an answer, the last renewal still vouches for the lease.
+                if self._held and not await self.owned():
+                    self._lose()
+        finally:
+            self._held = None
+
+    async def _watch_key(self, place: Place) -> None:
+        while True:
+            await asyncio.sleep(_WATCH_AFTER_S)
+            with suppress(KvClientError, TimeoutError):
+                # A watch on a frozen member is silent, so start again as often as the lease is renewed.
+                async with asyncio.timeout(max(self._session._ttl_s / 3, 1)):
+                    return await wait_until_gone(self._session.client, place)
+
+    def _guard_ended(self, guard: asyncio.Task[None]) -> None:
+        if guard not in self._guards:
+            return
+        if not guard.cancelled() and isinstance(error := guard.exception(), KvClientError | None):
+            self._lose(str(error or _GONE))
+        else:  # The program itself has closed the session or the client.
+            self._was_lost = True
+            self._stop_guarding()
+
+    def _lose(self, reason: str = _GONE) -> None:
+        was_known, self._was_lost = self._was_lost, True
+        if not was_known:
+            if self._on_lost is not None and self._guards:
+                in_background(notify_async(self._on_lost))
+            else:
+                logger.warning("the lock or election %r was lost: %s", as_text(self._name), reason)
+        self._stop_guarding()
+
+    def _stop_guarding(self) -> None:
+        self._session._tenures.pop(self, None)
+        guards, self._guards = self._guards, []
+        for guard in guards:
+            guard.remove_done_callback(self._guard_ended)
+        if guards:
+            guards[0].cancel()

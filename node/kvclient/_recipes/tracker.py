@@ -1,0 +1,212 @@
+"""Keeps the `State` of a prefix up to date, for the views of both clients.
+
+A silent watch proves nothing: its member may be frozen or behind.  So the tracker regularly asks a quorum for
+the store's revision, and is in touch only if its watch reaches that revision.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from kvnode.backoff import Backoff
+from kvnode.pb import kv_pb2
+from kvnode.status import StatusCode
+
+from kvclient._base.arguments import check_seconds
+from kvclient._base.tasks import first_of, in_background
+from kvclient._recipes.one_stream import OneStream
+from kvclient._recipes.state import State
+from kvclient._services.client import Client
+from kvclient._services.watch import WatchBatch, Watcher
+from kvclient._transport.repeating import is_temporary
+from kvclient.errors import ClientClosedError, CompactedError, KvClientError, without_frames
+from kvclient.keys import KeyRange, as_bytes, as_text, prefix
+from kvclient.records import Record
+
+__all__ = ["STALE_AFTER_S", "Tracker"]
+
+logger = logging.getLogger("kvclient._tracker")
+
+STALE_AFTER_S: Final = 10.0
+# Within ``stale_after_s``, so that an election or one lost answer raises no alarm.
+_CHECKS: Final = 4
+# etcd ignores progress requests while the watch is behind.
+_ASK_AGAIN_S: Final = 0.25
+# The values may be large, so pages grow only while they are small.
+_FIRST_PAGE_KEYS: Final = 64
+_MAX_PAGE_KEYS: Final = 2000
+_PAGE_BYTES: Final = 4 << 20
+
+
+class Tracker:
+    """Any thread may read ``state`` and ``error``.  With a ``state`` to begin with, `start` never fails."""
+
+    def __init__(
+        self, client: Client, start: str | bytes, stale_after_s: float, state: State | None = None
+    ) -> None:
+        check_seconds("stale_after_s", stale_after_s)
+        if stale_after_s < 1:
+            raise ValueError(f"stale_after_s must be at least 1 second, not {stale_after_s}")
+        self._client, self._prefix, self._keys = client, as_bytes(start), prefix(start)
+        self._stale_after_s = stale_after_s
+        self.state = State(is_stale=True) if state is None else state._after((), state.revision, True)
+        self.error: KvClientError | None = None
+        self.is_closed = False
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._expiry: asyncio.TimerHandle | None = None
+
+    async def start(self) -> None:
+        """Return when there is a state."""
+        self._task = self._task or in_background(self._run())
+        try:
+            await self.wait(lambda state: not state.is_stale or bool(state.revision and self.error))
+        except BaseException:
+            await self.close()
+            raise
+        if not self.state.revision:
+            raise self.error or ClientClosedError
+
+    async def close(self) -> None:
+        self._end()
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def wait(
+        self, condition: Callable[[State], object], timeout_s: float | None = None
+    ) -> State | None:
+        """Return the state once it meets the condition, or None once the tracker is closed."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not self.is_closed:
+                    if condition(self.state):
+                        return self.state
+                    await self._changed.wait()
+        except TimeoutError:
+            raise TimeoutError("the view did not meet the condition within timeout_s") from None
+        return None
+
+    async def news(self, seen: State | None) -> State | None:
+        return await self.wait(lambda state: state._is_news_after(seen))
+
+    async def _run(self) -> None:
+        now, backoff = asyncio.get_running_loop().time, Backoff(0.05, 2)
+        deadline_s = now() + self._client._connections.timeout_s
+        try:
+            while not self.is_closed:
+                try:
+                    await self._read_and_follow()
+                    return  # The client was closed.
+                except KvClientError as error:
+                    if self.error is None:
+                        backoff.reset()
+                    self.error = without_frames(error)
+                    may_pass = is_temporary(error) or isinstance(error, CompactedError)
+                    if not self.state.revision and (not may_pass or now() >= deadline_s):
+                        return
+                self._show(self.state)
+                await asyncio.sleep(backoff.take_s())
+        finally:
+            self._end()
+
+    async def _read_and_follow(self) -> None:
+        """The watch starts first.  While its stream lasts, all pages come from one history."""
+        watcher = OneStream(self._client._connections, self._keys)
+        pending: list[WatchBatch] = []
+        base_revision = 0
+
+        def apply_pending() -> None:
+            while base_revision and pending:
+                self._apply(pending.pop(0), base_revision)
+
+        async def follow() -> None:
+            async for batch in watcher:
+                pending.append(batch)
+                apply_pending()
+
+        async def read_and_check() -> None:
+            nonlocal base_revision
+            state = await self._read()
+            base_revision = state.revision
+            self._confirm(state, asyncio.get_running_loop().time())
+            apply_pending()
+            while True:
+                await asyncio.sleep(self._stale_after_s / _CHECKS)
+                await self._check(watcher)
+
+        async with watcher:
+            await first_of(follow(), read_and_check())
+
+    async def _read(self) -> State:
+        state, rest, limit = State(), self._keys, _FIRST_PAGE_KEYS
+        while True:
+            page = await self._client.range(rest, limit=limit, revision=state.revision)
+            records = ((self._name_of(pair), Record.from_message(pair)) for pair in page.kvs)
+            state = state._after(records, state.revision or page.header.revision, False)
+            if not page.more:
+                return state
+            rest = KeyRange(page.kvs[-1].key + b"\0", rest.range_end)
+            limit = min(4 * limit, _MAX_PAGE_KEYS, limit * _PAGE_BYTES // page.ByteSize() + 1)
+
+    def _apply(self, batch: WatchBatch, base_revision: int) -> None:
+        writes = (
+            (self._name_of(one.kv), None if one.type == kv_pb2.Event.DELETE else Record.from_message(one.kv))
+            for one in batch.events
+            if one.kv.mod_revision > base_revision
+        )
+        revision = batch.events[-1].kv.mod_revision if batch.events else batch.revision
+        self._show(self.state._after(writes, max(revision, base_revision), self.state.is_stale))
+
+    async def _check(self, watcher: Watcher) -> None:
+        """Confirm the state, or raise if the keys must be read again."""
+        now, connections = asyncio.get_running_loop().time, self._client._connections
+        asked_s = now()
+        try:
+            newest = (await self._client.range(self._keys.key, count_only=True)).header.revision
+        except KvClientError as error:
+            self.error = without_frames(error)
+            return
+        moved_s = now()
+        while (reached := self.state.revision) < newest:
+            await watcher.request_progress()
+            with suppress(TimeoutError):
+                await self.wait(lambda state: state.revision >= newest, _ASK_AGAIN_S)
+            if self.is_closed:
+                raise ClientClosedError
+            if self.state.revision > reached:
+                moved_s = now()
+            elif now() > moved_s + connections.timeout_s:
+                connections.avoid(watcher.endpoint)
+                text = "the watch gets no more changes"
+                raise KvClientError(text, code=StatusCode.UNAVAILABLE, endpoint=watcher.endpoint)
+        if now() < asked_s + self._stale_after_s:
+            self._confirm(self.state, asked_s)
+
+    def _confirm(self, state: State, as_of_s: float) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._expiry = asyncio.get_running_loop().call_at(as_of_s + self._stale_after_s, self._expire)
+        self.error = None
+        self._show(state._after((), state.revision, False))
+
+    def _expire(self) -> None:
+        reason = self.error or f"no confirmation for {self._stale_after_s:g} s"
+        logger.warning("the view of %r is out of touch: %s", as_text(self._prefix), str(reason))
+        self._show(self.state._after((), self.state.revision, True))
+
+    def _end(self) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self.is_closed = True
+        self._show(self.state._after((), self.state.revision, True))
+
+    def _show(self, state: State) -> None:
+        self.state = state
+        self._changed.set()
+        self._changed.clear()
+
+    def _name_of(self, pair: kv_pb2.KeyValue) -> str:
+        return as_text(pair.key[len(self._prefix) :])

@@ -1,0 +1,1 @@
+"""etcd's services and ours, for asyncio.  `client` puts them together."""

@@ -1,0 +1,495 @@
+"""Keys, transactions and watches for asyncio.  `kvclient.aio.Client` adds what is built on them."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from copy import copy
+from typing import Self, TypeAlias, TypeVar, cast
+
+from google.protobuf.message import Message
+from grpc import aio
+from kvnode.pb import kv_pb2, rpc_pb2
+
+from kvclient import methods
+from kvclient._base.arguments import check_lease_id, check_seconds, check_type, check_watch, whole_seconds
+from kvclient._base.mistakes import warn_of_dropped_lease
+from kvclient._services.auth import AuthCalls
+from kvclient._services.callbacks import check_callback
+from kvclient._services.changes import CallingWatcher, OnChange
+from kvclient._services.cluster import ClusterCalls
+from kvclient._services.history import HistoryCalls, When
+from kvclient._services.lease import HasLease, LeaseCalls
+from kvclient._services.maintenance import MaintenanceCalls
+from kvclient._services.quotas import QuotaCalls
+from kvclient._services.receipts import Receipts
+from kvclient._services.watch import Watcher
+from kvclient._transport.connection import ConnectionOptions, Connections
+from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoints
+from kvclient._transport.environment import FollowedSecret, client_from_env
+from kvclient.errors import KvClientError
+from kvclient.keys import KeyRange, Keys, as_bytes, as_text, as_value, from_key, key_range, prefix
+from kvclient.methods import Method
+from kvclient.records import KeyValue, Record
+from kvclient.tls import TlsConfig
+from kvclient.tokens import Credentials, Tokens
+from kvclient.txn import compare_create, compare_mod, compare_value, op_put
+
+__all__ = ["Client"]
+
+Req = TypeVar("Req", bound=Message)
+Resp = TypeVar("Resp", bound=Message)
+
+SortOrder: TypeAlias = rpc_pb2.RangeRequest.SortOrder.ValueType
+SortTarget: TypeAlias = rpc_pb2.RangeRequest.SortTarget.ValueType
+
+
+class Client:
+    """An asynchronous client of one cluster.
+
+    Calls go to one endpoint until it fails, then to the next; see `connection` for which calls may be
+    repeated.  The client connects at the first call.  Close it, or use it as an async context manager.  It
+    serves one event loop at a time.
+
+    Every call raises `KvClientError` or a subclass.
+    """
+
+    # The synchronous client makes its watches outside the event loop that runs them.
+    _starts_watches_at_once = False
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] = DEFAULT_ENDPOINT,
+        *,
+        tls: TlsConfig | None = None,
+        credentials: Credentials | None = None,
+        timeout_s: float = 5.0,
+        dial_timeout_s: float = 2.0,
+        connecting: ConnectionOptions | None = None,
+    ) -> None:
+        """
+        Args:
+            endpoints: ``http://host:port`` or ``https://...``, one, several, or a
+                comma-separated list; without a scheme, TLS is used when ``tls`` is given.
+            credentials: User and password; exchanged for a token before the first call.
+            timeout_s: For each call as a whole, unless the call has its own.
+            dial_timeout_s: For connecting to one endpoint.
+            connecting: All connection options; replaces ``dial_timeout_s``.
+        Raises:
+            ValueError: An endpoint is invalid.
+        """
+        check_type("endpoints", endpoints, Iterable, 'a str such as "127.0.0.1:2379", or a list of them')
+        check_type("tls", tls or TlsConfig(), TlsConfig, "a TlsConfig")
+        if credentials is not None:
+            check_type("credentials", credentials, Credentials, "Credentials(user, password)")
+        check_type("timeout_s", timeout_s, (int, float), "a number of seconds")
+        check_seconds("dial_timeout_s", dial_timeout_s)
+        texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        parsed = parse_endpoints(texts, has_tls=tls is not None)
+        connections = Connections(
+            parsed,
+            tls,
+            timeout_s=timeout_s,
+            options=connecting or ConnectionOptions(dial_timeout_s=dial_timeout_s),
+            credentials=credentials,
+        )
+        self._attach(connections)
+
+    def _attach(self, connections: Connections) -> None:
+        self._connections = connections
+        self.lease = LeaseCalls(self._connections)
+        self._receipts = Receipts(self.lease)
+        self.auth = AuthCalls(self._connections)
+        self.cluster = ClusterCalls(self._connections)
+        self.quotas = QuotaCalls(self._connections)
+        self.history = HistoryCalls(self._connections)
+        self.maintenance = MaintenanceCalls(self._connections)
+
+    def _with_connections(self, connections: Connections) -> Self:
+        """Return a copy whose calls use ``connections``."""
+        other = copy(self)
+        other._attach(connections)
+        return other
+
+    @classmethod
+    def from_env(cls, *, timeout_s: float = 5.0, connecting: ConnectionOptions | None = None) -> Self:
+        """Return a client for the Secret that is mounted at ``/etc/kvcluster/client``.
+
+        ``KVCLUSTER_CREDENTIALS`` names another folder.  kvctl's variables, such as ``KVCTL_ENDPOINTS``, work
+        too.  The client follows the Secret: a new password, new certificates, TLS that is turned on or off,
+        a switch to a standby.
+
+        Raises:
+            ValueError: There is neither a Secret nor a variable for the endpoints, or a value is invalid.
+        """
+        return client_from_env(cls, timeout_s=timeout_s, connecting=connecting)
+
+    def _follow(self, secret: FollowedSecret) -> None:
+        self._connections.follow(secret)
+
+    @property
+    def endpoints(self) -> list[str]:
+        return self._connections.endpoints
+
+    @property
+    def tokens(self) -> Tokens:
+        """The login that all calls share.  Calls on a channel from `open_channel` must send its token."""
+        return self._connections.tokens
+
+    def prefer_endpoint(self, endpoint: str) -> None:
+        """Send the next calls to ``endpoint``, one of `endpoints`, until it fails."""
+        self._connections.prefer(endpoint)
+
+    def avoid_endpoint(self, endpoint: str) -> None:
+        """Move on to the next endpoint if calls now go to ``endpoint``."""
+        self._connections.avoid(endpoint)
+
+    @asynccontextmanager
+    async def open_channel(self, endpoint: str | None = None) -> AsyncIterator[tuple[aio.Channel, str]]:
+        """Give a gRPC channel for streams, and its endpoint: the given one, or the first that connects."""
+        async with AsyncExitStack() as stack:
+            yield await self._connections.channel(stack, endpoint)
+
+    async def close(self) -> None:
+        """Close all connections.  Running releases of locks and leases finish; other calls are cancelled."""
+        await self._connections.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def call(self, method: Method[Req, Resp], request: Req, *, timeout_s: float | None = None) -> Resp:
+        """Send a complete request; ``method`` is one of `kvclient.methods`."""
+        return await self._connections.unary(method, request, timeout_s=timeout_s)
+
+    # -- reading ---------------------------------------------------------------
+
+    async def get(
+        self,
+        key: str | bytes,
+        *,
+        revision: int = 0,
+        at: When | None = None,
+        is_serializable: bool = False,
+        timeout_s: float | None = None,
+    ) -> KeyValue | None:
+        """Return the key's record now, at ``revision`` or ``at`` a time; None if the key doesn't exist."""
+        response = await self.range(
+            as_bytes(key), revision=revision, at=at, is_serializable=is_serializable, timeout_s=timeout_s
+        )
+        return cast(KeyValue, response.kvs[0]) if response.kvs else None
+
+    async def range(
+        self,
+        keys: Keys,
+        *,
+        limit: int = 0,
+        revision: int = 0,
+        at: When | None = None,
+        sort_order: SortOrder = rpc_pb2.RangeRequest.NONE,
+        sort_target: SortTarget = rpc_pb2.RangeRequest.KEY,
+        is_serializable: bool = False,
+        keys_only: bool = False,
+        count_only: bool = False,
+        min_mod_revision: int = 0,
+        max_mod_revision: int = 0,
+        min_create_revision: int = 0,
+        max_create_revision: int = 0,
+        timeout_s: float | None = None,
+    ) -> rpc_pb2.RangeResponse:
+        """Return the records of ``keys``.  The options are those of RangeRequest; 0 turns a number off.
+
+        ``is_serializable`` reads the member's local state, which is faster but may be stale.
+        ``at`` reads the state at a time; see `HistoryCalls.revision_at`.
+        """
+        wanted = key_range(keys)
+        if at is not None:
+            if revision:
+                raise ValueError("give either revision or at, not both")
+            revision = await self.history.revision_at(at, timeout_s=timeout_s)
+        request = rpc_pb2.RangeRequest(
+            key=wanted.key,
+            range_end=wanted.range_end,
+            limit=limit,
+            revision=revision,
+            sort_order=sort_order,
+            sort_target=sort_target,
+            serializable=is_serializable,
+            keys_only=keys_only,
+            count_only=count_only,
+            min_mod_revision=min_mod_revision,
+            max_mod_revision=max_mod_revision,
+            min_create_revision=min_create_revision,
+            max_create_revision=max_create_revision,
+        )
+        return await self._connections.unary(methods.RANGE, request, timeout_s=timeout_s)
+
+    async def get_range(
+        self,
+        start: str | bytes,
+        end: str | bytes | None = None,
+        *,
+        limit: int = 0,
+        reverse: bool = False,
+        revision: int = 0,
+        at: When | None = None,
+    ) -> list[Record]:
+        """Return the records from ``start`` up to, but without, ``end``.  None means no end."""
+        keys = KeyRange(from_key(start).key, as_bytes(end)) if end else from_key(start)
+        order = rpc_pb2.RangeRequest.DESCEND if reverse else rpc_pb2.RangeRequest.NONE
+        response = await self.range(keys, limit=limit, sort_order=order, revision=revision, at=at)
+        return [Record.from_message(message) for message in response.kvs]
+
+    async def get_keys(
+        self, start: str | bytes, *, limit: int = 0, revision: int = 0, at: When | None = None
+    ) -> list[str]:
+        """Return the keys that begin with ``start``, in order and without their values."""
+        response = await self.range(prefix(start), limit=limit, keys_only=True, revision=revision, at=at)
+        return [as_text(message.key) for message in response.kvs]
+
+    async def count_prefix(self, start: str | bytes, *, revision: int = 0, at: When | None = None) -> int:
+        """Return how many keys begin with ``start``."""
+        return (await self.range(prefix(start), count_only=True, revision=revision, at=at)).count
+
+    async def pages(
+        self, keys: Keys, *, page_size: int = 1000, revision: int = 0, keys_only: bool = False
+    ) -> AsyncIterator[rpc_pb2.RangeResponse]:
+        """Yield the records of ``keys`` in pages, in key order and all at the same revision.
+
+        Raises:
+            CompactedError: The revision was compacted before the last page was read.
+        """
+        rest = key_range(keys)
+        while True:
+            page = await self.range(rest, limit=page_size, revision=revision, keys_only=keys_only)
+            revision = revision or page.header.revision
+            yield page
+            if not page.more or not page.kvs:
+                return
+            rest = KeyRange(page.kvs[-1].key + b"\x00", rest.range_end)
+
+    # -- writing ---------------------------------------------------------------
+
+    async def put(
+        self,
+        key: str | bytes,
+        value: str | bytes = b"",
+        *,
+        lease: int | HasLease | None = None,
+        lease_id: int = 0,
+        ttl_s: int | None = None,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
+        timeout_s: float | None = None,
+    ) -> rpc_pb2.PutResponse:
+        """Write ``key``; ``lease_id`` 0 detaches it from any lease unless ``ignore_lease``.
+
+        With ``ttl_s``, the key gets a lease of its own, and is deleted after so many seconds.
+        """
+        lease_id = lease_id if lease is None else await _id_of(lease, lease_id)
+        check_lease_id(lease_id)
+        request = rpc_pb2.PutRequest(
+            key=as_bytes(key),
+            value=as_value(value),
+            lease=lease_id,
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+        )
+        if ttl_s is None:
+            return await self._connections.unary(methods.PUT, request, timeout_s=timeout_s)
+
+        def write(new_lease_id: int) -> Awaitable[rpc_pb2.PutResponse]:
+            request.lease = new_lease_id
+            return self._connections.unary(methods.PUT, request, timeout_s=timeout_s)
+
+        return await self._expiring(write, ttl_s, bool(lease_id or ignore_lease), timeout_s)
+
+    async def compare_and_swap(
+        self,
+        key: str | bytes,
+        expected: str | bytes | Record | kv_pb2.KeyValue | None,
+        value: str | bytes,
+        *,
+        lease: int | HasLease | None = None,
+        lease_id: int = 0,
+        ttl_s: int | None = None,
+        timeout_s: float | None = None,
+    ) -> bool:
+        """Write ``key`` only if it is as expected; return whether it was.
+
+        Args:
+            expected: The value that the key must have; or a result of ``get``, and then nobody may have
+                written the key since; or None, and then the key must not exist.
+        """
+        if expected is None:
+            condition = compare_create(key, "=", 0)
+        elif isinstance(expected, Record | kv_pb2.KeyValue):
+            condition = compare_mod(key, "=", expected.mod_revision)
+        else:
+            condition = compare_value(key, "=", expected)
+        lease_id = lease_id if lease is None else await _id_of(lease, lease_id)
+        put = op_put(key, value, lease_id=lease_id)
+
+        def write(new_lease_id: int) -> Awaitable[rpc_pb2.TxnResponse]:
+            put.request_put.lease = new_lease_id
+            return self.txn([condition], [put], timeout_s=timeout_s)
+
+        if ttl_s is not None:
+            return (await self._expiring(write, ttl_s, bool(lease_id), timeout_s)).succeeded
+        may_drop_lease = lease is None and not lease_id
+        put.request_put.prev_kv = may_drop_lease and isinstance(expected, str | bytes)
+        response = await self.txn([condition], [put], timeout_s=timeout_s)
+        if may_drop_lease and response.succeeded:
+            replaced = (part.response_put.prev_kv for part in response.responses)
+            if getattr(expected, "lease_id", 0) or any(pair.lease for pair in replaced):
+                warn_of_dropped_lease(key)
+        return response.succeeded
+
+    async def delete(
+        self, keys: Keys, *, prev_kv: bool = False, timeout_s: float | None = None
+    ) -> rpc_pb2.DeleteRangeResponse:
+        """Delete ``keys``.  It is not an error if there are none."""
+        wanted = key_range(keys)
+        request = rpc_pb2.DeleteRangeRequest(key=wanted.key, range_end=wanted.range_end, prev_kv=prev_kv)
+        return await self._connections.unary(methods.DELETE_RANGE, request, timeout_s=timeout_s)
+
+    async def get_and_put(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        lease: int | HasLease | None = None,
+        ttl_s: int | None = None,
+    ) -> Record | None:
+        """Like ``put``, but return the record that it has replaced."""
+        response = await self.put(key, value, lease=lease, ttl_s=ttl_s, prev_kv=True)
+        return Record.from_message(response.prev_kv) if response.HasField("prev_kv") else None
+
+    async def get_and_delete(self, key: str | bytes) -> Record | None:
+        """Delete ``key``, and return its last record.  Of several callers, only one gets it."""
+        response = await self.delete(as_bytes(key), prev_kv=True)
+        return next(map(Record.from_message, response.prev_kvs), None)
+
+    async def txn(
+        self,
+        compare: Sequence[rpc_pb2.Compare] = (),
+        success: Sequence[rpc_pb2.RequestOp] = (),
+        failure: Sequence[rpc_pb2.RequestOp] = (),
+        *,
+        timeout_s: float | None = None,
+    ) -> rpc_pb2.TxnResponse:
+        """Run all of ``success`` if every comparison holds, else all of ``failure``.
+
+        `kvclient.txn` builds comparisons and operations.
+        """
+        try:
+            request = rpc_pb2.TxnRequest(compare=compare, success=success, failure=failure)
+        except TypeError as error:
+            raise TypeError(
+                "txn takes a list of comparisons and two lists of operations, built with kvclient.txn"
+            ) from error
+        return await self._connections.unary(
+            methods.TXN, request, timeout_s=timeout_s, is_read=_is_read_only(request)
+        )
+
+    async def compact(
+        self, revision: int, *, is_physical: bool = False, timeout_s: float | None = None
+    ) -> rpc_pb2.CompactionResponse:
+        """Discard versions of keys that were replaced before ``revision``.
+
+        With ``is_physical``, wait until the member that serves the request has deleted them.
+        """
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=is_physical)
+        return await self._connections.unary(methods.COMPACT, request, timeout_s=timeout_s)
+
+    # -- watching --------------------------------------------------------------
+
+    def watch(
+        self,
+        keys: Keys,
+        *,
+        start_revision: int = 0,
+        since: When | None = None,
+        prev_kv: bool = False,
+        progress_notify: bool = False,
+        no_puts: bool = False,
+        no_deletes: bool = False,
+        require_leader: bool = True,
+        timeout_s: float | None = None,
+        callback: OnChange | None = None,
+    ) -> Watcher:
+        """Watch ``keys`` from now on, from ``start_revision``, or ``since`` a time; see `Watcher`.
+
+        Args:
+            timeout_s: Iteration raises TimeoutError if nothing comes for so long.  You can go on after it.
+            callback: A function or coroutine function that gets each `Change` in order, in a task of the
+                watch.  Its errors are logged.
+        """
+        check_watch(timeout_s, callback)
+        check_callback("callback", callback)
+        if start_revision and since is not None:
+            raise ValueError("give either start_revision or since, not both")
+        wanted = key_range(keys)
+        filters: list[rpc_pb2.WatchCreateRequest.FilterType.ValueType] = []
+        if no_puts:
+            filters.append(rpc_pb2.WatchCreateRequest.NOPUT)
+        if no_deletes:
+            filters.append(rpc_pb2.WatchCreateRequest.NODELETE)
+        request = rpc_pb2.WatchCreateRequest(
+            key=wanted.key,
+            range_end=wanted.range_end,
+            start_revision=start_revision,
+            prev_kv=prev_kv,
+            progress_notify=progress_notify,
+            filters=filters,
+        )
+        if callback is not None:
+            watcher = CallingWatcher(self._connections, request, require_leader=require_leader, since=since)
+            return watcher.start(callback)
+        iterated = Watcher(
+            self._connections, request, require_leader=require_leader, since=since, timeout_s=timeout_s
+        )
+        if self._starts_watches_at_once:
+            iterated._start_now()
+        return iterated
+
+    # -- private ---------------------------------------------------------------
+
+    async def _expiring(
+        self, write: Callable[[int], Awaitable[Resp]], ttl_s: int, has_lease: bool, timeout_s: float | None
+    ) -> Resp:
+        """Call ``write`` with a new lease.  Revoke the lease if it is certain that no key got it."""
+        if has_lease:
+            raise ValueError("ttl_s gives the key a new lease, so it can't be combined with another lease")
+        if whole_seconds("ttl_s", ttl_s) < 1:
+            raise ValueError(f"ttl_s must be at least 1 second, not {ttl_s}")
+        lease_id = (await self.lease.grant(ttl_s, timeout_s=timeout_s)).ID
+        is_unused = False
+        try:
+            response = await write(lease_id)
+            is_unused = isinstance(response, rpc_pb2.TxnResponse) and not response.succeeded
+            return response
+        except KvClientError as error:
+            is_unused = not error.is_maybe_applied
+            raise
+        finally:
+            if is_unused:
+                with suppress(KvClientError):  # Then it expires by itself.
+                    await self.lease.revoke(lease_id, timeout_s=timeout_s)
+
+
+def asynchronous(client: Client) -> Client:
+    """Return the client that makes the calls.  Programs also pass `kvclient.Client` to sessions and locks."""
+    return getattr(client, "_aio", client)
+
+
+async def _id_of(lease: int | HasLease, lease_id: int) -> int:
+    if lease_id:
+        raise TypeError("lease is another name for lease_id: give only one of them")
+    return await lease.granted_id() if isinstance(lease, HasLease) else lease
+
+
+def _is_read_only(request: rpc_pb2.TxnRequest) -> bool:
+    return all(op.WhichOneof("request") == "request_range" for op in (*request.success, *request.failure))

@@ -1,0 +1,180 @@
+"""The status of a cluster that follows, and the request to switch.
+
+These need only the cluster that follows.  The request is replicated there, and the follower carries it out.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from kvnode.pb.follow_pb2 import (
+    FollowRequest,
+    FollowResponse,
+    FollowState,
+    FollowStatusRequest,
+    FollowStatusResponse,
+)
+from kvnode.status import StatusCode
+
+from kvclient._services.client import Client
+from kvclient._services.follow.errors import FollowError, OtherSourceError
+from kvclient._services.pinned import ConnectionLostError
+from kvclient._services.takeover import FOLLOW_STATUS
+from kvclient.errors import KvClientError
+from kvclient.methods import Method
+
+__all__ = [
+    "UNCHECKED",
+    "ask_switch",
+    "finish_refill",
+    "force_switch",
+    "give_up",
+    "has_verdict",
+    "is_lag_known",
+    "new_id",
+    "status",
+    "step",
+    "switch",
+]
+
+T = TypeVar("T")
+
+#: Below feature level 2, this is added to the ID of each attempt until a resumed fill has been compared.
+UNCHECKED: Final = 1 << 63
+_STEP: Final = Method(
+    "/kvcluster.Follow/Step", FollowRequest.SerializeToString, FollowResponse.FromString, False
+)
+#: A step may delete 50,000 keys, on a slow disk.
+_STEP_TIMEOUT_S: Final = 30.0
+_LOOK_S: Final = 0.05
+#: How long a switch waits for a follower that isn't connected, or has trouble.
+_PATIENCE_S: Final = 5.0
+_TRIES: Final = 5
+_RETRY_S: Final = 1.0
+_FENCED: Final = ".  The source refuses writes until the follower has reached it"
+
+
+def new_id() -> int:
+    return secrets.randbits(63) + 1
+
+
+async def status(client: Client) -> FollowStatusResponse:
+    """Return the cluster's state, and the lag of the member that answers."""
+    try:
+        return await client.call(FOLLOW_STATUS, FollowStatusRequest())
+    except KvClientError as error:
+        if error.code is StatusCode.UNIMPLEMENTED:
+            text = "can't follow a source: it is etcd, or a kvcluster before version 0.2.0"
+            raise FollowError(f"{error.endpoint} {text}.  --endpoints must name the new cluster") from None
+        raise
+
+
+def has_verdict(state: FollowState) -> bool:
+    """Whether a follower has found that the source doesn't continue the copy."""
+    return state.problem.startswith(OtherSourceError.CODE)
+
+
+def is_lag_known(found: FollowStatusResponse) -> bool:
+    """If not, ``lag_s`` is a lower bound.  Version 0.2.0 doesn't tell, but knows it while all is well."""
+    return found.is_lag_known or (found.has_follower and not found.problem and not found.has_level_2)
+
+
+async def step(client: Client, request: FollowRequest) -> FollowResponse:
+    """Put a step through the cluster's log.  Raises FollowError if it would be refused again."""
+    try:
+        return await client.call(_STEP, request, timeout_s=_STEP_TIMEOUT_S)
+    except KvClientError as error:
+        if isinstance(error, ConnectionLostError) or error.text.startswith("etcdserver: "):
+            raise
+        if error.code is StatusCode.DATA_LOSS:
+            raise OtherSourceError(error.text) from None
+        if error.code is StatusCode.FAILED_PRECONDITION:
+            raise FollowError(error.text) from None
+        raise
+
+
+async def finish_refill(client: Client, state: FollowState) -> None:
+    """Complete the copy from the steps that the cluster has stored, if a refill has begun."""
+    while state.phase == FollowState.FILLING and state.staged_steps:
+        state = (await step(client, FollowRequest(step=FollowRequest.UNSTAGE))).state
+
+
+async def give_up(client: Client, attempt: int, reason: str) -> None:
+    """Store why the follower ends.  A switch that waits is refused, so that it can't happen much later."""
+    request = FollowRequest(step=FollowRequest.GIVE_UP, attempt=attempt, text=reason)
+    if switch_id := (await _insist(lambda: step(client, request))).state.switch_id:
+        await _refuse(client, switch_id, reason)
+
+
+async def ask_switch(client: Client, *, skips_hash: bool = False) -> int:
+    """Ask the follower to switch.  Return the ID of the switch under way, or 0 if it is done."""
+    request = FollowRequest(step=FollowRequest.ASK_SWITCH, switch_id=new_id(), skips_hash=skips_hash)
+    return (await step(client, request)).state.switch_id
+
+
+async def force_switch(client: Client) -> FollowState:
+    """Promote the cluster with what it has.  The source is neither asked nor stopped."""
+    state = (await status(client)).state
+    if state.phase != FollowState.SWITCHED and state.attempt > UNCHECKED:
+        raise FollowError(
+            "the fill was interrupted: its data is incomplete, or no follower has checked it yet"
+        )
+    await finish_refill(client, state)
+    return (await step(client, FollowRequest(step=FollowRequest.FORCE_SWITCH))).state
+
+
+async def switch(client: Client, *, timeout_s: float = 300.0, skips_hash: bool = False) -> FollowState:
+    """Switch, and return the state afterwards.  After a refusal or cancellation, no switch happens later.
+
+    Raises:
+        FollowError: The switch was refused or took too long, or the cluster stopped answering.
+    """
+    loop = asyncio.get_running_loop()
+    deadline_s, patient_s = loop.time() + timeout_s, loop.time() + _PATIENCE_S
+    while (found := await status(client)).state.phase == FollowState.FOLLOWING and found.problem:
+        if loop.time() >= patient_s:
+            problem = found.problem + (_FENCED if found.state.fence_id else "")
+            advice = "" if found.has_rival else ".  If the source is gone for good, use --force"
+            raise FollowError(f"can't switch: {problem}{advice}")
+        await asyncio.sleep(_LOOK_S)
+    switch_id = await _insist(lambda: ask_switch(client, skips_hash=skips_hash))
+    reason = "it was cancelled"
+    try:
+        while loop.time() < deadline_s:
+            with suppress(KvClientError):  # a member may fail, and the switch go on
+                found = await status(client)
+                state = found.state
+                if state.phase == FollowState.SWITCHED:
+                    return state
+                if state.switch_id != switch_id != state.fence_id:
+                    break
+            await asyncio.sleep(_LOOK_S)
+        reason = f"it took more than {timeout_s:g} s" + (f"; {found.problem}" if found.problem else "")
+    except asyncio.CancelledError:
+        await _refuse(client, switch_id, reason)
+        raise
+    state = await _refuse(client, switch_id, reason)
+    if state.phase == FollowState.SWITCHED:
+        return state
+    fenced = _FENCED if state.fence_id else ""
+    raise FollowError(f"the switch was refused: {state.refusal}{fenced}")
+
+
+async def _refuse(client: Client, switch_id: int, reason: str) -> FollowState:
+    request = FollowRequest(step=FollowRequest.REFUSE_SWITCH, switch_id=switch_id, text=reason)
+    return (await _insist(lambda: step(client, request))).state
+
+
+async def _insist(take_step: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a step whose outcome is unknown.  Otherwise a switch could follow a report of its failure."""
+    for tries_left in reversed(range(_TRIES)):
+        try:
+            return await take_step()
+        except KvClientError as error:
+            if error.code not in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED):
+                raise
+            reason = str(error)
+        await asyncio.sleep(_RETRY_S if tries_left else 0)
+    raise FollowError(f"{reason}.  The switch may still happen; see `kvctl migrate status`")

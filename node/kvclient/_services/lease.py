@@ -1,0 +1,297 @@
+"""Leases: grant, revoke, and renewal that survives reconnects."""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AsyncExitStack, aclosing
+from math import inf
+from typing import Final, Protocol, Self, runtime_checkable
+
+from grpc import aio
+from kvnode.pb import rpc_pb2
+from kvnode.status import StatusCode
+
+from kvclient import methods
+from kvclient._base import real_time as time
+from kvclient._base.arguments import check_lease_id, whole_seconds
+from kvclient._base.tasks import in_background, isolated, stop_renewing
+from kvclient._transport.connection import Connections, error_from_rpc
+from kvclient._transport.repeating import Repeater
+from kvclient.errors import (
+    AuthenticationFailedError,
+    KvClientError,
+    LeaseNotFoundError,
+    PermissionDeniedError,
+    without_frames,
+)
+from kvclient.tokens import token_metadata
+
+__all__ = ["HasLease", "LeaseCalls", "LeaseKeeper", "in_background", "stop_renewing"]
+
+logger = logging.getLogger("kvclient.lease")
+
+_BACKOFF_S: Final = 0.1
+_SHORTEST_PAUSE_S: Final = 0.5
+# See `connection`: a new token may be outdated before it is used.
+_TOKEN_RENEWALS: Final = 3
+
+_GONE_TEXT: Final = "etcdserver: requested lease not found"
+
+Stream = aio.StreamStreamCall[rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse]
+
+
+@runtime_checkable
+class HasLease(Protocol):
+    """A `kvclient.aio.Lease` or a `Session`."""
+
+    async def granted_id(self) -> int: ...
+
+
+class LeaseCalls:
+    """Calls of the Lease service; reached as ``client.lease``."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+
+    async def grant(
+        self, ttl_s: int, *, lease_id: int = 0, timeout_s: float | None = None
+    ) -> rpc_pb2.LeaseGrantResponse:
+        """Create a lease.  The server chooses the ID if ``lease_id`` is 0, and may extend a short TTL."""
+        request = rpc_pb2.LeaseGrantRequest(TTL=whole_seconds("ttl_s", ttl_s), ID=lease_id)
+        repeater = Repeater(self._connections, timeout_s)
+
+        def attempt() -> Awaitable[rpc_pb2.LeaseGrantResponse]:
+            return self._connections.unary(methods.LEASE_GRANT, request, timeout_s=repeater.timeout_s)
+
+        # A lease whose ID never arrives expires unused.  With a chosen ID, a second attempt couldn't tell
+        # whose lease it finds.
+        response = await (attempt() if lease_id else repeater.send(attempt))
+        if response.error:
+            raise KvClientError(response.error)
+        return response
+
+    async def revoke(self, lease_id: int, *, timeout_s: float | None = None) -> rpc_pb2.LeaseRevokeResponse:
+        """Revoke the lease, which deletes the keys attached to it.
+
+        Raises:
+            LeaseNotFoundError: The lease doesn't exist.
+        """
+        request = rpc_pb2.LeaseRevokeRequest(ID=lease_id)
+        repeater = Repeater(self._connections, timeout_s)
+        try:
+            return await repeater.send(
+                lambda: self._connections.unary(methods.LEASE_REVOKE, request, timeout_s=repeater.timeout_s)
+            )
+        except LeaseNotFoundError:
+            if not repeater.is_in_doubt:
+                raise
+            return rpc_pb2.LeaseRevokeResponse()
+
+    async def time_to_live(
+        self, lease_id: int, *, keys: bool = False, timeout_s: float | None = None
+    ) -> rpc_pb2.LeaseTimeToLiveResponse:
+        """Return the seconds left (``TTL`` -1: no such lease), and with ``keys`` the attached keys."""
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        return await self._connections.unary(methods.LEASE_TIME_TO_LIVE, request, timeout_s=timeout_s)
+
+    async def list(self, *, timeout_s: float | None = None) -> rpc_pb2.LeaseLeasesResponse:
+        """Return the IDs of all leases."""
+        request = rpc_pb2.LeaseLeasesRequest()
+        return await self._connections.unary(methods.LEASE_LEASES, request, timeout_s=timeout_s)
+
+    async def keep_alive_once(self, lease_id: int) -> rpc_pb2.LeaseKeepAliveResponse:
+        """Renew a lease once.
+
+        Raises:
+            LeaseNotFoundError: The lease is gone.
+        """
+        async with aclosing(self.keep_alive(lease_id)) as renewals:
+            return await anext(renewals)
+
+    async def keep_alive(
+        self, lease_id: int, *, ttl_s: int = 0, on_renewal: Callable[[float], None] | None = None
+    ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
+        """Renew a lease after every third of its TTL, as long as the iteration continues.
+
+        If an endpoint fails, this tries others until the lease may have expired.  If the loop may end
+        early, wrap the iterator in ``contextlib.aclosing``, so that the stream is closed too.
+        ``on_renewal`` gets the seconds for which the lease is now certain to last.
+        Until the first answer tells the TTL, ``ttl_s`` stands for it, or else the client's timeout.
+
+        Raises:
+            LeaseNotFoundError: The lease is gone.
+            KvClientError: The lease could not be renewed within its TTL.
+        """
+        loop = asyncio.get_running_loop()
+        async with _RenewalStream(self._connections, lease_id) as stream:
+            deadline_s = loop.time() + (ttl_s or self._connections.timeout_s)
+            while True:
+                sent_at_s = loop.time()
+                response = await stream.renew(deadline_s)
+                # Count from before the request, so that the deadline is never after the server's.
+                deadline_s = sent_at_s + response.TTL
+                if on_renewal:
+                    on_renewal(deadline_s - loop.time())
+                yield response
+                pause_s = max(response.TTL / 3, _SHORTEST_PAUSE_S)
+                await asyncio.sleep(max(sent_at_s + pause_s - loop.time(), 0))
+
+    def keep(self, lease_id: int) -> "LeaseKeeper":
+        """Return a keeper that renews the lease in the background during an ``async with`` block."""
+        check_lease_id(lease_id)
+        return LeaseKeeper(self, lease_id)
+
+
+class LeaseKeeper:
+    """Renews a lease in a background task.  It doesn't revoke the lease at the end.
+
+    If the lease is lost while nobody awaits `lost`, the keeper logs a warning.
+    """
+
+    def __init__(self, calls: LeaseCalls, lease_id: int) -> None:
+        self.lease_id = lease_id
+        self._calls = calls
+        self._task: asyncio.Task[None] | None = None
+        self._expires_s = inf
+        #: How many others will report a loss.
+        self._reporters = 0
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease is gone, or could not be renewed in time."""
+        # After the process was frozen or its event loop blocked, only the clock knows at once.
+        task = self._task
+        return task is not None and (task.done() or time.monotonic() > self._expires_s)
+
+    async def lost(self) -> KvClientError:
+        """Wait until the lease is lost and return why."""
+        task = self._task
+        if task is None:
+            raise RuntimeError("the lease is not being renewed")
+        self._reporters += 1
+        try:
+            await asyncio.wait([task])
+        finally:
+            self._reporters -= 1
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, KvClientError):
+            return error
+        raise RuntimeError("the keeper was closed") from error
+
+    async def __aenter__(self) -> Self:
+        self._start_renewing(inf)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def _start_renewing(self, expires_s: float, ttl_s: int = 0) -> None:
+        self._expires_s = expires_s
+        self._task = in_background(self._renew_forever(ttl_s))
+
+    async def _renew_forever(self, ttl_s: int) -> None:
+        renewals = self._calls.keep_alive(self.lease_id, ttl_s=ttl_s, on_renewal=self._renewed)
+        try:
+            async with aclosing(renewals):
+                async for _ in renewals:
+                    pass
+        except KvClientError as error:
+            self._warn_of_loss(str(error))
+            raise
+
+    def _warn_of_loss(self, reason: str) -> None:
+        if not self._reporters:
+            logger.warning("the lease %x was lost, and its keys with it: %s", self.lease_id, reason)
+
+    def _renewed(self, remaining_s: float) -> None:
+        self._expires_s = time.monotonic() + remaining_s
+
+
+class _RenewalStream:
+    """One lease's keep-alive stream, opened on any endpoint that answers."""
+
+    def __init__(self, connections: Connections, lease_id: int) -> None:
+        self._connections = connections
+        self._request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
+        self._stack = AsyncExitStack()
+        self._stream: Stream | None = None
+        self._endpoint = ""
+        self._token = ""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._drop()
+
+    async def renew(self, deadline_s: float) -> rpc_pb2.LeaseKeepAliveResponse:
+        """Renew once, and retry until ``deadline_s`` on the loop's clock."""
+        loop = asyncio.get_running_loop()
+        logins_left = _TOKEN_RENEWALS
+        while True:
+            try:
+                # Wait for at most half of the remaining time, so that there is time to try another member.
+                # Never wait longer than the lease may live, because its locks then belong to others.
+                remaining_s = deadline_s - loop.time()
+                async with asyncio.timeout(max(remaining_s / 2, min(remaining_s, _SHORTEST_PAUSE_S))):
+                    response = await self._renew_once()
+            except TimeoutError:
+                failure = KvClientError(
+                    "the lease was not renewed in time",
+                    code=StatusCode.DEADLINE_EXCEEDED,
+                    endpoint=self._endpoint or None,
+                )
+            except KvClientError as error:
+                failure = without_frames(error)
+            else:
+                if response.TTL <= 0:
+                    raise LeaseNotFoundError(_GONE_TEXT, code=StatusCode.NOT_FOUND, endpoint=self._endpoint)
+                return response
+            await self._drop()
+            try:
+                async with asyncio.timeout_at(deadline_s):
+                    if logins_left and await self._connections.tokens.renewed_after(failure, self._token):
+                        logins_left -= 1
+                        continue
+            except TimeoutError:
+                pass
+            except KvClientError as error:  # After a new password, all its clients log in at once.
+                failure = without_frames(error)
+            self._connections.avoid(self._endpoint)
+            is_final = isinstance(
+                failure, PermissionDeniedError | AuthenticationFailedError | LeaseNotFoundError
+            )
+            if is_final or loop.time() + _BACKOFF_S >= deadline_s:
+                raise failure
+            await asyncio.sleep(_BACKOFF_S)
+
+    async def _renew_once(self) -> rpc_pb2.LeaseKeepAliveResponse:
+        stream = self._stream
+        if stream is None:
+            self._token = await self._connections.tokens.current()
+            channel, self._endpoint = await self._connections.channel(self._stack, drop=self._drop)
+            method = methods.LEASE_KEEP_ALIVE
+            stream = self._stream = channel.stream_stream(method.path, method.serialize, method.deserialize)(
+                metadata=aio.Metadata(*token_metadata(self._token))
+            )
+            self._stack.callback(stream.cancel)
+        try:
+            with self._connections.gate.uninterrupted():
+                await isolated(stream.write(self._request))
+                response = await isolated(stream.read())
+        except aio.AioRpcError as error:
+            raise error_from_rpc(error, self._endpoint) from None
+        except asyncio.InvalidStateError:
+            response = None
+        if not isinstance(response, rpc_pb2.LeaseKeepAliveResponse):
+            raise KvClientError(
+                "the server closed the stream", code=StatusCode.UNAVAILABLE, endpoint=self._endpoint
+            )
+        return response
+
+    async def _drop(self) -> None:
+        self._stream = None
+        stack, self._stack = self._stack, AsyncExitStack()
+        await stack.aclose()

@@ -1,0 +1,132 @@
+"""Checks that a watch can continue after a reconnect: the cluster may be a standby, restored or new."""
+
+from typing import Final
+
+from kvnode.pb import rpc_pb2
+from kvnode.pb.follow_pb2 import FollowState, FollowStatusRequest, FollowStatusResponse
+from kvnode.pb.history_pb2 import Lineage
+from kvnode.status import StatusCode
+
+from kvclient._base.tasks import in_background
+from kvclient._services.history import Ancestry, HistoryCalls, Position, ancestry, position_of
+from kvclient._transport.connection import Connections
+from kvclient._transport.repeating import is_temporary
+from kvclient.errors import ClientClosedError, KvClientError, WatchCanceledError
+from kvclient.methods import RANGE, Method
+
+__all__ = ["FOLLOW_STATUS", "Origin"]
+
+FOLLOW_STATUS: Final = Method(
+    "/kvcluster.Follow/Status", FollowStatusRequest.SerializeToString, FollowStatusResponse.FromString, True
+)
+
+
+class Origin:
+    """The cluster whose history a watch has followed so far."""
+
+    def __init__(self, connections: Connections, key: bytes, *, checks_history: bool = False) -> None:
+        self._connections = connections
+        self._key = key or b"\0"
+        self._endpoint = ""
+        self._cluster_id = 0
+        self._revision = 0
+        self._checks_history = checks_history
+        self._position: Position | None = None
+        #: Up to this term of Raft, the revisions after the position have this term ID.  0 is unknown.
+        self._raft_term = self._term_id = 0
+
+    def note(self, revision: int, raft_term: int = 0) -> None:
+        """Remember how far the cluster has come.  Older disks would reach that revision in another term."""
+        self._revision = max(self._revision, revision)
+        if (position := self._position) is None or revision <= position.revision:
+            return
+        if raft_term > self._raft_term:
+            self._raft_term, self._term_id = raft_term, 0
+            in_background(self._learn_term(position, raft_term))
+        elif self._term_id and raft_term == self._raft_term:
+            self._position = Position(position.history_id, self._term_id, revision)
+
+    async def continue_at(self, endpoint: str, header: rpc_pb2.ResponseHeader, next_revision: int) -> None:
+        """Accept a server's confirmation.  Raise WatchCanceledError if its cluster has another history."""
+        seen = min(self._revision, next_revision - 1)  # A watch may start in the future.
+        if self._endpoint and header.cluster_id != self._cluster_id:
+            state = await self._follow_state(endpoint)
+            is_standby = state.source_id == self._cluster_id
+            # At the same address, a cluster may also take over by a snapshot, which leaves no record.
+            if not is_standby and self._endpoint not in self._connections.endpoints:
+                raise _ended("the Secret names another cluster, which is no standby of the last", endpoint)
+            if state.was_forced and state.switched_revision < seen:
+                raise _behind("a standby has taken over", state.switched_revision, seen, endpoint)
+            if is_standby:
+                self._position = None  # It has the same revisions under another history ID.
+        # A member that is only catching up has a lower revision too.
+        if header.revision < seen and (revision := await self._newest_revision(endpoint)) < seen:
+            raise _behind("the cluster is back", revision, seen, endpoint)
+        if self._checks_history:
+            await self._check_history(endpoint, seen, next_revision)
+        self._raft_term = header.raft_term
+        self._endpoint, self._cluster_id = endpoint, header.cluster_id
+        self.note(header.revision, header.raft_term)
+
+    async def _check_history(self, endpoint: str, seen: int, next_revision: int) -> None:
+        """A restored cluster may have used the revisions up to ``seen`` again, for other changes."""
+        try:
+            status = await HistoryCalls(self._connections).status(endpoint=endpoint)
+        except KvClientError as error:
+            if is_temporary(error):
+                raise
+            self._term_id = 0
+            return  # etcd, or a cluster that has no history ID yet
+        is_compacted = status.compact_revision > next_revision  # The server reports that itself.
+        if self._position and not is_compacted and not _continues(status.lineage, self._position, seen):
+            raise _ended(
+                f"the cluster was restored or replaced after this watch had reached revision {seen}", endpoint
+            )
+        self._move_to(status.lineage)
+
+    async def _learn_term(self, position: Position, raft_term: int) -> None:
+        """Ask for the new leader's term ID, without holding up the events."""
+        try:
+            lineage = (await HistoryCalls(self._connections).status(endpoint=self._endpoint)).lineage
+        except KvClientError:
+            return  # The last position still holds.
+        is_current = self._position is position and self._raft_term == raft_term
+        if is_current and ancestry(position, lineage) is Ancestry.ANCESTOR:
+            self._move_to(lineage)
+
+    def _move_to(self, lineage: Lineage) -> None:
+        self._position, self._term_id = position_of(lineage), lineage.terms[-1].id
+
+    async def _follow_state(self, endpoint: str) -> FollowState:
+        try:
+            status = await self._connections.unary(FOLLOW_STATUS, FollowStatusRequest(), endpoint=endpoint)
+        except KvClientError as error:
+            if error.code is StatusCode.UNIMPLEMENTED:
+                return FollowState()  # it can't have been a standby
+            raise
+        return status.state
+
+    async def _newest_revision(self, endpoint: str) -> int:
+        request = rpc_pb2.RangeRequest(key=self._key, count_only=True)
+        try:
+            return (await self._connections.unary(RANGE, request)).header.revision
+        except ClientClosedError:
+            raise
+        except KvClientError as error:  # A refusal must not end the watch: the member may yet catch up.
+            raise KvClientError(error.text, code=StatusCode.UNAVAILABLE, endpoint=endpoint) from None
+
+
+def _continues(lineage: Lineage, position: Position, seen: int) -> bool:
+    if lineage.id == position.history_id:
+        return ancestry(position, lineage) is not Ancestry.DIVERGED
+    is_empty = seen <= 1
+    return is_empty or (lineage.parent_id == position.history_id and lineage.branch_revision >= seen)
+
+
+def _behind(what: str, revision: int, seen: int, endpoint: str) -> WatchCanceledError:
+    return _ended(f"{what} at revision {revision}, but this watch had reached {seen}", endpoint)
+
+
+def _ended(reason: str, endpoint: str) -> WatchCanceledError:
+    text = f"{reason}. Read the keys again, and start a new watch"
+    return WatchCanceledError(text, code=StatusCode.OUT_OF_RANGE, endpoint=endpoint)

@@ -1,0 +1,334 @@
+"""The connection to one endpoint.  If it can't be established, the error says why."""
+
+import asyncio
+import os
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+import grpc
+from grpc import aio
+from kvnode.pb import rpc_pb2
+
+from kvclient._base.real_time import may_be_faked
+from kvclient._base.tasks import isolated
+from kvclient._transport.endpoints import Endpoint, Tunnel
+from kvclient._transport.forking import FORKS, check_real_threads
+from kvclient._transport.forking.gate import DropStream, Gate
+from kvclient._transport.grpc_errors import connect_reason, is_dial_timeout, tls_advice
+from kvclient.errors import ClientClosedError, ConnectionFailedError
+from kvclient.methods import STATUS, Method, Req, Resp
+from kvclient.tls import TlsConfig, channel_security
+from kvclient.tokens import token_metadata
+
+__all__ = ["Connection", "ConnectionOptions", "call_once", "is_cancelled"]
+
+# An endpoint that has not answered within the dial timeout gets this long to accept a TCP connection.  A call
+# whose time runs out while it connects ends up to this much late.
+_PROBE_S: Final = 0.5
+
+# Servers allow one ping every 5 s (etcd --grpc-keepalive-min-time), so 10 s is safe.  Pings are only sent
+# while a call is open.
+_KEEPALIVE_S: Final = 10.0
+_KEEPALIVE_TIMEOUT_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectionOptions:
+    """Timeouts and limits of connections."""
+
+    dial_timeout_s: float = 2.0
+    """Timeout for connecting to one endpoint."""
+    waits_for_start: bool = False
+    """If all endpoints refuse connections, try again for ``dial_timeout_s``: a member may be starting.
+
+    The pauses don't count towards the timeout of a call.
+    """
+    keepalive_s: float = _KEEPALIVE_S
+    """The interval between pings on a connection with an open call."""
+    keepalive_timeout_s: float = _KEEPALIVE_TIMEOUT_S
+    """The connection is closed if a ping gets no answer within this time, or a longer dial timeout."""
+    max_send_bytes: int = 0
+    """Maximum size of a request.  0 means that only the servers limit it."""
+    max_receive_bytes: int = 0
+    """Maximum size of a response.  0 means no limit."""
+    tunnel: Tunnel | None = None
+    """Certificates are still checked for the endpoint's own host."""
+
+
+class Connection:
+    """One endpoint's channel.  It is created at the first use, and again after a failure."""
+
+    def __init__(
+        self, endpoint: Endpoint, tls: TlsConfig | None, options: ConnectionOptions, gate: Gate | None = None
+    ) -> None:
+        self.endpoint = endpoint
+        self._gate = gate or Gate()
+        self._tls = tls
+        self._options = options
+        self._dial_timeout_s = options.dial_timeout_s
+        self._channel: aio.Channel | None = None
+        self._choosing = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        #: The uses of each channel.  A replaced one stays open until its last use has ended.
+        self._users: Counter[aio.Channel] = Counter()
+        self._streams: set[DropStream] = set()
+        #: The state of the TLS files that the channel was made with.
+        self.tls_stamp: object = None
+        self.is_closed = False
+
+    @asynccontextmanager
+    async def use(
+        self, deadline_s: float = inf, drop: DropStream | None = None
+    ) -> AsyncIterator[aio.Channel]:
+        """Return a connected channel.  A fork waits until the use has ended, or ends it with ``drop``.
+
+        Raises:
+            ConnectionFailedError: There was no connection by ``deadline_s`` or within the dial timeout.
+            ClientClosedError: The connection was closed, before or during the use.
+        """
+        FORKS.check()
+        if self._loop is not asyncio.get_running_loop():
+            await self._adopt_loop()
+        gate = self._gate
+        await gate.enter()
+        is_stream = False
+        try:
+            try:
+                async with asyncio.timeout_at(deadline_s):
+                    channel = await self._current_channel()
+            except TimeoutError:
+                reason = "it sent no certificate in time"
+                raise ConnectionFailedError([(self.endpoint.text, reason)]) from None
+            # Count this use before the first await, so that no other call replaces the channel.
+            self._users[channel] += 1
+            try:
+                if channel.get_state(try_to_connect=True) is not grpc.ChannelConnectivity.READY:
+                    await self._dial(channel, deadline_s)
+                if drop is not None:
+                    self._streams.add(drop)
+                if drop is not None and gate.is_guarded:
+                    is_stream = True
+                    gate.streams.add(drop)
+                    gate.leave()
+                yield channel
+            except (Exception, asyncio.CancelledError):
+                # On a closed channel, grpc raises CancelledError or an error of its own.
+                if self.is_closed and not is_cancelled():
+                    raise ClientClosedError from None
+                raise
+            finally:
+                self._streams.discard(drop)
+                await self._release(channel)
+        finally:
+            if is_stream:
+                gate.streams.discard(drop)
+            else:
+                gate.leave()
+
+    async def close(self) -> None:
+        self.is_closed = True
+        await self.disconnect()
+        # When an old grpcio closes a channel, it lets the reads of its streams wait for ever.
+        while self._streams and not FORKS.is_broken:
+            await self._streams.pop()()
+
+    async def disconnect(self) -> None:
+        """Close the channel.  The next use opens a new one."""
+        if not FORKS.is_broken:
+            current, self._channel = self._channel, None
+            for channel in {current, *self._users}:
+                await _close(channel)
+
+    def has_newer_files(self, tls_stamp: object) -> bool:
+        return tls_stamp is not None and _stamp(self._tls) not in (None, tls_stamp)
+
+    async def _release(self, channel: aio.Channel) -> None:
+        self._users[channel] -= 1
+        if not self._users[channel]:
+            del self._users[channel]
+            if channel is not self._channel:
+                await _close(channel)
+
+    async def _adopt_loop(self) -> None:
+        """A channel works only in the event loop that has opened it."""
+        if self._loop is not None and self._loop.is_running():
+            raise RuntimeError(
+                "this client is in use by the event loop of another thread."
+                " Give each loop its own client, or share a kvclient.sync.Client"
+            )
+        self._loop, self._choosing = asyncio.get_running_loop(), asyncio.Lock()
+        await self.disconnect()
+
+    async def _current_channel(self) -> aio.Channel:
+        async with self._choosing:
+            channel = self._channel
+            if channel is not None:
+                if not self._should_replace(channel):
+                    return channel
+                self._channel = None
+                if not self._users[channel]:
+                    await _close(channel)
+            check_real_threads()
+            self.tls_stamp = _stamp(self._tls)
+            channel = await self._new_channel()
+            FORKS.has_connected = True
+            if self.is_closed:
+                await channel.close()
+                raise ClientClosedError
+            self._channel = channel
+            if not self._gate.is_guarded:
+                FORKS.unguarded.add(channel)
+            return channel
+
+    def _should_replace(self, channel: aio.Channel) -> bool:
+        state = channel.get_state()
+        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and not self._users[channel]:
+            return True  # It waits for its backoff before it connects again; a new one connects at once.
+        # grpc would connect again with the old certificates.
+        return state is not grpc.ChannelConnectivity.READY and self.has_newer_files(self.tls_stamp)
+
+    async def _new_channel(self) -> aio.Channel:
+        wanted = self._options
+        options: list[tuple[str, str | int]] = [
+            ("grpc.max_receive_message_length", wanted.max_receive_bytes or -1),
+            ("grpc.max_send_message_length", wanted.max_send_bytes or -1),
+            ("grpc.keepalive_time_ms", _option_ms(wanted.keepalive_s)),
+            ("grpc.keepalive_timeout_ms", _option_ms(wanted.keepalive_timeout_s)),
+            # Newer versions of grpc use this instead, by default a minute.
+            ("grpc.http2.ping_timeout_ms", _option_ms(max(wanted.keepalive_timeout_s, self._dial_timeout_s))),
+            # After two pings, a quiet watch would send only one a minute.  0 lifts that limit, which must
+            # stay for intervals so short that the server would hang up.
+            ("grpc.http2.max_pings_without_data", 0 if wanted.keepalive_s >= _KEEPALIVE_S else 2),
+            # grpc's minimum time for a connection attempt, by default 20 s.
+            ("grpc.min_reconnect_backoff_ms", _option_ms(self._dial_timeout_s)),
+            ("grpc.initial_reconnect_backoff_ms", 100),
+            ("grpc.max_reconnect_backoff_ms", 1000),
+            # Otherwise a new channel to the same address would inherit the old one's backoff.
+            ("grpc.use_local_subchannel_pool", 1),
+            # Members are reached directly, never through an HTTP proxy from the environment.
+            ("grpc.enable_http_proxy", 0),
+        ]
+        own = self.endpoint.target
+        target = (wanted.tunnel and wanted.tunnel.local_address(own)) or own
+        if not self.endpoint.is_secure:
+            return aio.insecure_channel(target, options=options)
+        tls = self._tls or TlsConfig()
+        try:
+            credentials, names = await channel_security(tls, target, self._dial_timeout_s)
+        except ValueError as error:
+            # The files may be in the middle of a renewal, so a later attempt can succeed.
+            raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
+        if target != own and not names:
+            names = [("grpc.ssl_target_name_override", own.rpartition(":")[0])]
+        return aio.secure_channel(target, credentials, options=[*options, *names])
+
+    async def _dial(self, channel: aio.Channel, deadline_s: float) -> None:
+        remaining_s = deadline_s - asyncio.get_running_loop().time()
+        timeout_s = min(self._dial_timeout_s, max(remaining_s, 0.0))
+        try:
+            async with asyncio.timeout(timeout_s):
+                while True:
+                    state = channel.get_state(try_to_connect=True)
+                    if state is grpc.ChannelConnectivity.READY:
+                        return
+                    if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+                        break
+                    await channel.wait_for_state_change(state)
+        except TimeoutError:
+            pass
+        else:
+            details = await self._failure_details(channel)
+            if details is None:
+                return
+            # grpc's timer has the same length as ours, and the message must not depend on which one wins.
+            if not is_dial_timeout(details):
+                advice = tls_advice(details, self.endpoint, self._tls)
+                reason = self._tunnel_failure() or connect_reason(details) + advice
+                raise ConnectionFailedError([(self.endpoint.text, reason)])
+            timeout_s = self._dial_timeout_s
+        reason = f"no connection within {round(timeout_s, 2):g} s"
+        if failure := self._tunnel_failure():
+            reason = failure
+        elif await self._is_listening():
+            reason = (
+                f"no answer within {round(timeout_s, 2):g} s, though it accepts connections."
+                " A starting member answers only when most members of its cluster are running"
+            )
+        raise ConnectionFailedError([(self.endpoint.text, reason)])
+
+    def _tunnel_failure(self) -> str:
+        tunnel = self._options.tunnel
+        return tunnel.failure(self.endpoint.target) if tunnel else ""
+
+    async def _is_listening(self) -> bool:
+        """Return whether the endpoint accepts TCP connections, which it does before it answers any."""
+        host, _, port = self.endpoint.target.rpartition(":")
+        try:
+            async with asyncio.timeout(_PROBE_S):
+                _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+        except (OSError, ValueError):  # ValueError: a Unix socket has no port
+            return False
+        writer.close()
+        return True
+
+    async def _failure_details(self, channel: aio.Channel) -> str | None:
+        """Return grpc's reason for the failure; None if the channel connects after all.
+
+        grpc only reports the reason as the error of a call.
+        """
+        try:
+            await call_once(channel, STATUS, rpc_pb2.StatusRequest(), self._dial_timeout_s)
+        except aio.AioRpcError as error:
+            if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+                return error.details() or ""
+        return None
+
+
+async def call_once(
+    channel: aio.Channel, method: Method[Req, Resp], request: Req, timeout_s: float, token: str = ""
+) -> Resp:
+    """Send one request.  Raises AioRpcError."""
+    limit_s = None if timeout_s == inf else max(timeout_s, 0.001)
+    # grpc computes its deadline with `time.time`, and compares it with the real time.
+    own_limit_s, grpc_limit_s = (limit_s, None) if may_be_faked() else (None, limit_s)
+    call = channel.unary_unary(method.path, method.serialize, method.deserialize)(
+        request, timeout=grpc_limit_s, metadata=aio.Metadata(*token_metadata(token))
+    )
+    try:
+        async with asyncio.timeout(own_limit_s):
+            return await isolated(call)
+    except TimeoutError:
+        code = grpc.StatusCode.DEADLINE_EXCEEDED
+        raise aio.AioRpcError(code, aio.Metadata(), aio.Metadata(), "Deadline Exceeded", None) from None
+    finally:
+        call.cancel()
+
+
+async def _close(channel: aio.Channel | None) -> None:
+    if channel is not None and not FORKS.is_broken:
+        FORKS.unguarded.discard(channel)
+        await channel.close()
+
+
+def _stamp(tls: TlsConfig | None) -> object:
+    """Return a value that changes when one of the files is replaced."""
+    paths = [path for path in (tls.ca_file, tls.cert_file, tls.key_file) if path] if tls else []
+    try:
+        return [(each.st_mtime_ns, each.st_size, each.st_ino) for each in map(os.stat, paths)]
+    except OSError:
+        return None
+
+
+def is_cancelled() -> bool:
+    """Return whether somebody cancels the running task.  grpc raises CancelledError in other cases too."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
+def _option_ms(seconds: float) -> int:
+    """grpc's options have 32 bits."""
+    return int(min(seconds * 1000, 2**31 - 1))

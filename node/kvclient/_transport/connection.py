@@ -1,0 +1,422 @@
+"""Chooses an endpoint for each call, and repeats the call where that is safe.
+
+A request is only sent over an established connection, so "could not connect" always means "was not sent".
+A request that was not sent, or that the server refused before proposing it, goes to the next endpoint.
+A write that was sent but got no clear answer is not repeated, and its error says so
+(`KvClientError.is_maybe_applied`).  Reads may always be repeated.  If a member doesn't answer a read for a
+while, the next one is asked too, and the first answer is used.  Later calls start with that member.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from copy import deepcopy
+from functools import partial
+from math import inf
+from typing import Final, NoReturn, TypeVar
+
+from google.protobuf.message import Message
+from grpc import aio
+from kvnode.backoff import Backoff
+from kvnode.status import StatusCode
+
+from kvclient._base.tasks import Releases, in_background
+from kvclient._transport.channel import Connection, ConnectionOptions, call_once, is_cancelled
+from kvclient._transport.endpoints import Endpoint, parse_endpoint
+from kvclient._transport.environment import FollowedSecret
+from kvclient._transport.forking.gate import DropStream, Gate
+from kvclient._transport.grpc_errors import error_from_rpc, may_be_starting
+from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
+from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
+from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
+from kvclient.tls import TlsConfig
+from kvclient.tokens import Credentials, Tokens
+
+__all__ = ["Connection", "ConnectionOptions", "Connections", "error_from_rpc", "is_cancelled"]
+
+Req = TypeVar("Req", bound=Message)
+Resp = TypeVar("Resp", bound=Message)
+
+# If a member has not answered a read for this long, a second one is asked too.  The time is longer than
+# normal answers take, even from a healthy member that waits for an election.
+_HEDGE_AFTER_S: Final = 1.0
+
+# While users and roles are being changed, a new token may be outdated before it is used.
+_TOKEN_RENEWALS: Final = 3
+
+_CALLS_OF_A_STARTING_WATCH: Final = (AUTHENTICATE.path, HISTORY_STATUS.path)
+
+_FIRST_BACKOFF_S: Final = 0.05
+_MAX_BACKOFF_S: Final = 0.5
+
+
+class Connections:
+    """All endpoints of one client.  Calls go to the same endpoint until it fails."""
+
+    reconnects = True
+
+    def __init__(
+        self,
+        endpoints: Sequence[Endpoint],
+        tls: TlsConfig | None,
+        *,
+        timeout_s: float,
+        options: ConnectionOptions,
+        credentials: Credentials | None = None,
+    ) -> None:
+        self.timeout_s = timeout_s
+        self._endpoints = endpoints
+        self._credentials = credentials
+        self._tls = tls
+        self._options = options
+        self._current = 0
+        self._secret: FollowedSecret | None = None
+        self._look_at_s = -inf
+        self.reset()
+
+    def follow(self, secret: FollowedSecret) -> None:
+        """Read the Secret again before each login, if no endpoint connects, and every second of use."""
+        self._secret = secret
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all that belongs to an event loop, as a forked child must."""
+        self.gate = Gate()
+        self.releases = Releases()
+        self._starts: set[asyncio.Future[None]] = set()
+        latest = None if self._secret is None else self._secret.credentials
+        self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
+        self.tokens.has_certificate = self._may_use_certificate()
+        self._connections = [
+            Connection(each, self._tls, self._options, self.gate) for each in self._endpoints
+        ]
+        # Other endpoints, named by single calls.  Calls without an endpoint never use them.
+        self._others: dict[str, Connection] = {}
+
+    @property
+    def endpoints(self) -> list[str]:
+        return [connection.endpoint.text for connection in self._connections]
+
+    async def close(self) -> None:
+        try:
+            await self.releases.wait(self.timeout_s)
+        finally:
+            for connection in [*self._connections, *self._others.values()]:
+                await connection.close()
+
+    async def disconnect(self) -> None:
+        """Close the gate, and then all channels.  When the gate opens, calls connect again."""
+        await self.gate.close()
+        for connection in [*self._connections, *self._others.values()]:
+            await connection.disconnect()
+
+    def named(self, endpoint: str) -> Connection:
+        """Return the connection to ``endpoint``, which need not be one of the client's own."""
+        for connection in self._connections:
+            if connection.endpoint.text == endpoint:
+                return connection
+        if endpoint not in self._others:
+            parsed = parse_endpoint(endpoint, has_tls=self._tls is not None)
+            self._others[endpoint] = Connection(parsed, self._tls, self._options, self.gate)
+        return self._others[endpoint]
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "a client can't be pickled, nor can its locks, leases and watches."
+            " Pass the endpoints to the other process, and create a Client there"
+        )
+
+    def __deepcopy__(self, memo: dict[int, object]) -> "Connections":
+        # Without this, `__reduce__` would also refuse to copy a client that has not connected yet.
+        copy = memo[id(self)] = object.__new__(Connections)
+        vars(copy).update(deepcopy(vars(self), memo))
+        return copy
+
+    def call_after(self, start: asyncio.Future[None]) -> None:
+        """Make calls wait for the start of a watch, so that it misses nothing after them."""
+        self._starts.add(start)
+        start.add_done_callback(self._starts.discard)
+
+    async def unary(
+        self,
+        method: Method[Req, Resp],
+        request: Req,
+        *,
+        timeout_s: float | None = None,
+        endpoint: str | None = None,
+        is_read: bool | None = None,
+    ) -> Resp:
+        """Call a method, only on ``endpoint`` if given, otherwise on any endpoint that answers.
+
+        Args:
+            timeout_s: For the whole call: connecting, all attempts, and the pauses between them.  A login
+                or the start of a watch before the call has the client's own timeout.
+            is_read: Overrides the method's own ``is_read``.
+        Raises:
+            KvClientError: The server's error, or the last failure before the timeout.
+        """
+        if self._starts and method.path not in _CALLS_OF_A_STARTING_WATCH:
+            await asyncio.wait(self._starts)
+        loop = asyncio.get_running_loop()
+        timeout_s = self.timeout_s if timeout_s is None else timeout_s
+        deadline_s = loop.time() + timeout_s
+        start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
+        is_read = method.is_read if is_read is None else is_read
+        backoff = Backoff(_FIRST_BACKOFF_S, _MAX_BACKOFF_S)
+        answers: list[KvClientError] = []
+        while True:
+            order = self._order() if endpoint is None else [self.named(endpoint)]
+            failures: list[KvClientError] = []
+            tls_stamp = order[0].tls_stamp
+            try:
+                if is_read and len(order) > 1:
+                    response = await self._hedged_round(order, method, request, deadline_s, failures)
+                else:
+                    response = await self._plain_round(order, method, request, deadline_s, failures, is_read)
+            except KvClientError as error:
+                if (
+                    endpoint is None
+                    and self._may_move
+                    and is_fenced(error)
+                    and loop.time() + LOOK_S < deadline_s
+                ):
+                    await asyncio.sleep(_MAX_BACKOFF_S)  # the Secret may soon name the standby
+                    continue
+                # The last attempt may have had only a moment.  Then the refusal before it says more.
+                if answers and is_read and error.code is StatusCode.DEADLINE_EXCEEDED:
+                    raise answers[-1] from error
+                raise
+            if response is not None:
+                return response
+            answers = [failure for failure in failures if not isinstance(failure, ConnectionFailedError)]
+            if not answers:
+                if endpoint is None and self._has_moved(order):
+                    continue
+                if order[0].has_newer_files(tls_stamp) and loop.time() < deadline_s:
+                    continue  # the connection may have ended just as the call began
+                if not may_be_starting(failures) or loop.time() + backoff.pause_s >= start_deadline_s:
+                    raise _merged(failures)
+                deadline_s += backoff.pause_s
+            elif loop.time() + backoff.pause_s >= deadline_s or (
+                endpoint is not None and not was_refused(answers[-1].text)
+            ):
+                raise answers[-1]
+            await asyncio.sleep(backoff.take_s())
+
+    async def channel(
+        self, stack: AsyncExitStack, endpoint: str | None = None, *, drop: DropStream | None = None
+    ) -> tuple[aio.Channel, str]:
+        """Return a channel for a stream, and its endpoint: the first that can be connected.
+
+        The channel is in use until ``stack`` is closed.  Before a fork, ``drop`` must close it.
+
+        Raises:
+            ConnectionFailedError: No endpoint can be connected.
+        """
+        start_deadline_s = self._start_deadline_s() if endpoint is None else 0.0
+        while True:
+            failures: list[KvClientError] = []
+            order = self._order() if endpoint is None else [self.named(endpoint)]
+            for connection in order:
+                try:
+                    channel = await stack.enter_async_context(connection.use(drop=drop))
+                    if drop is not None and endpoint is None and self._may_move:
+                        stack.callback(
+                            StreamMover(partial(self._is_left, connection), drop, self.gate).cancel
+                        )
+                    return channel, connection.endpoint.text
+                except ConnectionFailedError as error:
+                    failures.append(without_frames(error))
+            if endpoint is None and self._has_moved(order):
+                continue
+            if not may_be_starting(failures) or asyncio.get_running_loop().time() >= start_deadline_s:
+                raise _merged(failures)
+            await asyncio.sleep(_FIRST_BACKOFF_S)
+
+    def prefer(self, endpoint: str) -> None:
+        """Start the next call with ``endpoint``, if it is one of the client's own."""
+        if endpoint in (endpoints := self.endpoints):
+            self._current = endpoints.index(endpoint)
+
+    def avoid(self, endpoint: str) -> None:
+        """Start the next call with another endpoint, because ``endpoint`` has failed."""
+        if self._connections[self._current].endpoint.text == endpoint:
+            self._current = (self._current + 1) % len(self._connections)
+
+    # -- private ---------------------------------------------------------------
+
+    def _may_use_certificate(self) -> bool:
+        return bool(self._secret and self._secret.may_be_late and self._tls and self._tls.cert_file)
+
+    @property
+    def _may_move(self) -> bool:
+        return self._secret is not None and self._secret.has_endpoints and not self._connections[0].is_closed
+
+    def _look_for_move(self) -> None:
+        """Adopt other addresses from the Secret.  Other TLS settings wait until the present ones fail."""
+        if self._may_move and (now_s := asyncio.get_running_loop().time()) >= self._look_at_s:
+            self._look_at_s = now_s + LOOK_S
+            route = self._secret and self._secret.route()
+            if route and _targets(route[0]) != _targets(self._endpoints):
+                self._adopt(*route)
+
+    def _is_left(self, connection: Connection) -> bool:
+        self._look_for_move()
+        return connection.is_closed or connection.endpoint.target not in _targets(self._endpoints)
+
+    def _has_moved(self, tried: Sequence[Connection]) -> bool:
+        """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` were others."""
+        route = self._secret and self._secret.route()
+        if route and route != (self._endpoints, self._tls):
+            self._adopt(*route)
+        return self._secret is not None and tried[0] not in self._connections
+
+    def _adopt(self, endpoints: Sequence[Endpoint], tls: TlsConfig | None) -> None:
+        # Calls may still use the former connections.  They are closed with the client.
+        self._others.update({f"former {id(each)}": each for each in self._connections})
+        self.tokens.expire()
+        self._endpoints, self._tls, self._current = endpoints, tls, 0
+        self._connections = [Connection(each, tls, self._options, self.gate) for each in endpoints]
+        self.tokens.has_certificate = self._may_use_certificate()
+
+    def _start_deadline_s(self) -> float:
+        """Return until when to try again, if all endpoints refuse connections."""
+        options = self._options
+        return asyncio.get_running_loop().time() + options.dial_timeout_s if options.waits_for_start else 0.0
+
+    def _order(self) -> list[Connection]:
+        self._look_for_move()
+        return self._connections[self._current :] + self._connections[: self._current]
+
+    async def _plain_round(
+        self,
+        order: Sequence[Connection],
+        method: Method[Req, Resp],
+        request: Req,
+        deadline_s: float,
+        failures: list[KvClientError],
+        is_read: bool,
+    ) -> Resp | None:
+        """Try the endpoints one by one; stop at a failure after which the request must not be repeated."""
+        for connection in order:
+            try:
+                return await self._attempt(connection, method, request, deadline_s, is_read)
+            except KvClientError as error:
+                if not _may_repeat(error, is_read=is_read):
+                    raise
+                failures.append(without_frames(error))
+                if asyncio.get_running_loop().time() >= deadline_s:
+                    break
+        return None
+
+    async def _hedged_round(
+        self,
+        order: Sequence[Connection],
+        method: Method[Req, Resp],
+        request: Req,
+        deadline_s: float,
+        failures: list[KvClientError],
+    ) -> Resp | None:
+        """Try the endpoints one by one, without waiting long for slow ones; return the first answer."""
+        waiting = list(order)
+        asked: dict[asyncio.Task[Resp], Connection] = {}
+        running: set[asyncio.Task[Resp]] = set()
+        try:
+            while waiting or running:
+                if waiting:
+                    task = in_background(self._attempt(waiting[0], method, request, deadline_s, True))
+                    asked[task] = waiting.pop(0)
+                    running.add(task)
+                done, running = await asyncio.wait(
+                    running,
+                    timeout=_HEDGE_AFTER_S if waiting else None,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                ended = [(task.exception(), task) for task in done]
+                for error, task in ended:
+                    if error is None:
+                        # An answer of the first endpoint must not undo what another call has chosen since.
+                        if asked[task] is not order[0]:
+                            self.prefer(asked[task].endpoint.text)
+                        return task.result()
+                for error, _ in ended:
+                    assert error is not None
+                    if not isinstance(error, KvClientError) or not _may_repeat(error, is_read=True):
+                        raise error
+                    failures.append(without_frames(error))
+                if failures and asyncio.get_running_loop().time() >= deadline_s:
+                    waiting.clear()
+            return None
+        finally:
+            for task in running:
+                task.cancel()
+            if running:
+                await asyncio.wait(running)
+
+    async def _attempt(
+        self,
+        connection: Connection,
+        method: Method[Req, Resp],
+        request: Req,
+        deadline_s: float,
+        is_read: bool,
+    ) -> Resp:
+        """Call one endpoint, and repeat the call with a new token if the server requires one."""
+        if method.path == AUTHENTICATE.path:
+            return await self._send(connection, method, request, deadline_s, is_read, "")
+        token = await self.tokens.current()
+        for _ in range(_TOKEN_RENEWALS):
+            try:
+                return await self._send(connection, method, request, deadline_s, is_read, token)
+            except KvClientError as error:
+                if not await self.tokens.renewed_after(without_frames(error), token):
+                    raise
+                token = await self.tokens.current()
+        return await self._send(connection, method, request, deadline_s, is_read, token)
+
+    async def _send(
+        self,
+        connection: Connection,
+        method: Method[Req, Resp],
+        request: Req,
+        deadline_s: float,
+        is_read: bool,
+        token: str,
+    ) -> Resp:
+        text = connection.endpoint.text
+        try:
+            async with connection.use(deadline_s) as channel:
+                remaining_s = deadline_s - asyncio.get_running_loop().time()
+                response = await call_once(channel, method, request, remaining_s, token)
+        except ConnectionFailedError:
+            self.avoid(text)
+            raise
+        except aio.AioRpcError as rpc_error:
+            error = error_from_rpc(rpc_error, text, is_write=not is_read)
+            if error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED) or was_refused(
+                error.text
+            ):
+                self.avoid(text)
+            raise error from None
+        return response
+
+
+def _targets(endpoints: Sequence[Endpoint]) -> set[str]:
+    return {each.target for each in endpoints}
+
+
+def _may_repeat(error: KvClientError, *, is_read: bool) -> bool:
+    if isinstance(error, ConnectionFailedError) or was_refused(error.text):
+        return True
+    return is_read and error.code is StatusCode.UNAVAILABLE
+
+
+def _merged(failures: Sequence[KvClientError]) -> KvClientError:
+    return ConnectionFailedError(
+        [
+            pair
+            for failure in failures
+            if isinstance(failure, ConnectionFailedError)
+            for pair in failure.failures
+        ]
+    )

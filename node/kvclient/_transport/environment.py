@@ -1,0 +1,211 @@
+"""Finds endpoints and credentials in a mounted Secret and in environment variables.
+
+The Secret of a KVUser is mounted as a folder, and the kubelet keeps its files up to date.  Variables keep the
+values that they had when the container started.  So if a variable came from that Secret, the file counts.
+"""
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final, Protocol, Self, TypeVar
+
+from kvclient._transport.endpoints import Endpoint, parse_endpoints
+from kvclient.tls import TlsConfig
+from kvclient.tokens import STAND_IN_SUFFIX, Credentials
+
+__all__ = ["DEFAULT_FOLDER", "FOLDER_VARIABLE", "Access", "FollowedSecret", "client_from_env"]
+
+FOLDER_VARIABLE: Final = "KVCLUSTER_CREDENTIALS"
+DEFAULT_FOLDER: Final = "/etc/kvcluster/client"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class Access:
+    """Where a cluster is and how to get in, in the form of kvctl's options."""
+
+    endpoints: Sequence[str] = ()
+    user: str | None = None
+    """``NAME`` or ``NAME:PASSWORD``."""
+    password: str | None = None
+    ca_file: str | None = None
+    cert_file: str | None = None
+    key_file: str | None = None
+    skips_verification: bool = False
+    wants_tls: bool = False
+    """Use TLS even without files."""
+
+    @classmethod
+    def from_variables(cls) -> Self:
+        return cls(
+            endpoints=_split(_variable("ENDPOINTS")),
+            user=_variable("USER"),
+            password=_variable("PASSWORD"),
+            ca_file=_variable("CACERT"),
+            cert_file=_variable("CERT"),
+            key_file=_variable("KEY"),
+        )
+
+    def with_secret(self) -> Self:
+        """Take what is missing from the mounted Secret, unless that belongs to other endpoints.
+
+        Raises:
+            ValueError: ``KVCLUSTER_CREDENTIALS`` names no folder, or a file in it can't be read.
+        """
+        folder = _folder()
+        if folder is None:
+            return self
+        listed, name, password = _read(folder, "endpoints", "username", "password")
+        endpoints = _split(listed)
+        if self.endpoints and endpoints and not _addresses(self.endpoints) <= _addresses(endpoints):
+            return self
+        found = self
+        if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
+            found = replace(found, endpoints=endpoints)
+        # While a password changes, the Secret may name the user's stand-in.
+        names = {one.removesuffix(STAND_IN_SUFFIX) for one in ((self.user or "").partition(":")[0], name)}
+        is_own = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
+        if name and password and not self.password and (is_own or self.user in (None, name)):
+            found = replace(found, user=name, password=password)
+
+        def file(given: str | None, name: str) -> str | None:
+            path = folder / name
+            if given and Path(given) != path:
+                return given
+            return str(path) if path.exists() else None
+
+        return replace(
+            found,
+            ca_file=file(self.ca_file, "ca.crt"),
+            cert_file=file(self.cert_file, "tls.crt"),
+            key_file=file(self.key_file, "tls.key"),
+        )
+
+    def has_endpoints_of_secret(self) -> bool:
+        """Whether the endpoints come from the Secret, as a file or as a variable.  Raises ValueError."""
+        listed = Access().with_secret().endpoints
+        is_chosen = list(self.endpoints) not in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS")))
+        if not listed or is_chosen:
+            return False
+        return _addresses(self.endpoints) <= _addresses(listed)
+
+    def required_endpoints(self) -> Sequence[str]:
+        """Raises ValueError if there are none."""
+        if not self.endpoints:
+            raise ValueError(
+                f"found no endpoints: mount the Secret of a KVUser at {_folder() or DEFAULT_FOLDER},"
+                f" name its folder in {FOLDER_VARIABLE}, or set KVCTL_ENDPOINTS"
+            )
+        return self.endpoints
+
+    def tls(self) -> TlsConfig | None:
+        """Raises ValueError if there is only one of certificate and key."""
+        if not (self.ca_file or self.cert_file or self.key_file or self.skips_verification or self.wants_tls):
+            return None
+        return TlsConfig(
+            ca_file=self.ca_file,
+            cert_file=self.cert_file,
+            key_file=self.key_file,
+            skips_verification=self.skips_verification,
+        )
+
+    def credentials(self) -> Credentials | None:
+        """Raises ValueError if there is a user without a password."""
+        if not self.user:
+            return None
+        if self.password:
+            return Credentials(self.user, self.password)
+        name, separator, password = self.user.partition(":")
+        if not separator:
+            raise ValueError(f"the user {name} has no password; set KVCTL_PASSWORD")
+        return Credentials(name, password)
+
+
+class _Follower(Protocol):
+    def _follow(self, secret: "FollowedSecret") -> None: ...
+
+
+class FollowedSecret:
+    """Reads the mounted Secret again for a running client.  Its files may be in the middle of a change."""
+
+    def __init__(self, given: Access) -> None:
+        self._found = given.with_secret()
+        self.has_endpoints = given.has_endpoints_of_secret()
+        """Whether the client goes where the Secret leads, which may become another cluster."""
+        self._given = replace(given, endpoints=()) if self.has_endpoints else given
+        self._credentials = self._found.credentials()
+
+    def attach(self, client: _Follower) -> None:
+        """Make the client follow this Secret.  Call it before the client's first call."""
+        client._follow(self)
+
+    @property
+    def may_be_late(self) -> bool:
+        """Whether the password comes from the Secret, which gets a new one later than the cluster does."""
+        return self._found.password != self._given.password or not self._found.user
+
+    def credentials(self) -> Credentials | None:
+        """Return the newest user and password that could be read."""
+        with suppress(ValueError):
+            self._credentials = self._read().credentials()
+        return self._credentials
+
+    def route(self) -> tuple[Sequence[Endpoint], TlsConfig | None] | None:
+        """Return the endpoints and the TLS files, or None if they can't be read now."""
+        with suppress(ValueError):
+            access = self._read()
+            tls = access.tls()
+            return parse_endpoints(access.required_endpoints(), has_tls=tls is not None), tls
+        return None
+
+    def _read(self) -> Access:
+        self._found = self._given.with_secret()
+        return self._found
+
+
+_Client = TypeVar("_Client", bound=_Follower)
+
+
+def client_from_env(kind: Callable[..., _Client], **options: object) -> _Client:
+    """Return a client of this kind that follows the Secret.  Raises ValueError."""
+    given = Access.from_variables()
+    found = given.with_secret()
+    client = kind(found.required_endpoints(), tls=found.tls(), credentials=found.credentials(), **options)
+    FollowedSecret(given).attach(client)
+    return client
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(f"KVCTL_{name}") or os.environ.get(f"ETCDCTL_{name}") or None
+
+
+def _folder() -> Path | None:
+    named = os.environ.get(FOLDER_VARIABLE)
+    folder = Path(named or DEFAULT_FOLDER)
+    if os.path.isdir(folder):
+        return folder
+    if named:
+        raise ValueError(f"{FOLDER_VARIABLE} names {named}, which is not a folder")
+    return None
+
+
+def _read(folder: Path, *names: str) -> list[str]:
+    """Return the texts of files.  A missing file counts as empty."""
+    texts = []
+    for name in names:
+        try:
+            texts.append((folder / name).read_text("utf-8-sig").rstrip("\r\n"))
+        except FileNotFoundError:
+            texts.append("")
+        except (OSError, UnicodeError) as error:
+            raise ValueError(f"can't read {folder / name}: {error}") from None
+    return texts
+
+
+def _split(text: str | None) -> list[str]:
+    return (text or "").replace(",", " ").split()
+
+
+def _addresses(endpoints: Sequence[str]) -> set[str]:
+    return {endpoint.rpartition("://")[2].rstrip("/") for endpoint in endpoints}

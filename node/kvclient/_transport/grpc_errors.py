@@ -1,0 +1,88 @@
+"""Translates grpc's errors.  It has no codes for why a connection fails, so this module reads its texts."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from grpc import aio
+from kvnode.status import StatusCode
+
+from kvclient._transport.endpoints import Endpoint
+from kvclient.errors import ConnectionFailedError, KvClientError, error_from_status, was_refused
+from kvclient.tls import TlsConfig
+
+__all__ = ["connect_reason", "error_from_rpc", "is_dial_timeout", "may_be_starting", "tls_advice"]
+
+# grpc's reason if nobody listens at an endpoint.
+_REFUSED: Final = "Connection refused"
+
+# grpc's reasons if its own timer has ended an attempt to connect, in TCP, TLS or HTTP/2.
+_TIMED_OUT: Final = re.compile(r"timed out|Timeout occurred|Deadline Exceeded|\(Endpoint closing\)")
+
+# After these codes it is unknown whether a request that was sent has been applied.
+_UNCLEAR: Final = frozenset(
+    {
+        StatusCode.UNAVAILABLE,
+        StatusCode.DEADLINE_EXCEEDED,
+        StatusCode.CANCELLED,
+        StatusCode.UNKNOWN,
+        StatusCode.INTERNAL,
+    }
+)
+
+
+def error_from_rpc(error: aio.AioRpcError, endpoint: str, *, is_write: bool = False) -> KvClientError:
+    """Return the typed error for an error of grpc."""
+    code = StatusCode(error.code().value[0])
+    text = error.details() or code.name.lower().replace("_", " ")
+    if code is StatusCode.UNAVAILABLE and text.startswith("failed to connect"):
+        return ConnectionFailedError([(endpoint, connect_reason(text))])
+    if code is StatusCode.DEADLINE_EXCEEDED and text == "Deadline Exceeded":
+        text = "no answer within the timeout"
+    unclear = is_write and code in _UNCLEAR and not was_refused(text)
+    return error_from_status(code, text, endpoint=endpoint, is_maybe_applied=unclear)
+
+
+def may_be_starting(failures: Sequence[KvClientError]) -> bool:
+    """Whether all endpoints have refused the connection, as they do while a member is about to start."""
+    return all(
+        isinstance(failure, ConnectionFailedError)
+        and all(reason == _REFUSED for _, reason in failure.failures)
+        for failure in failures
+    )
+
+
+def is_dial_timeout(details: str) -> bool:
+    return _TIMED_OUT.search(details) is not None
+
+
+def connect_reason(details: str) -> str:
+    """Return the reason from grpc's message, without the texts that grpc adds around it."""
+    reason = details.rpartition("last error: ")[2]
+    if "address lookup failed" in reason:
+        return f"unknown host name ({reason.rpartition(': ')[2].rstrip(']')})"
+    if is_dial_timeout(reason):
+        return "no answer within the dial timeout"
+    if "CERTIFICATE_VERIFY_FAILED: " in reason:
+        cause = reason.partition("CERTIFICATE_VERIFY_FAILED: ")[2].removesuffix(": OK")
+        return f"the server's certificate can't be verified ({cause})"
+    reason = re.sub(r"^[A-Z_]+: ((ipv[46]|unix):\S+: )?", "", reason)
+    return reason.removeprefix("Failed to connect to remote host: ")
+
+
+def tls_advice(details: str, endpoint: Endpoint, tls: TlsConfig | None) -> str:
+    """Return what to try if the two sides seem to disagree about TLS or a certificate."""
+    if endpoint.is_secure and ("Handshake read failed" in details or "WRONG_VERSION" in details):
+        return "; if this endpoint doesn't use TLS, write http:// instead of https://"
+    if not endpoint.is_secure and "Socket closed" in details:
+        return "; if this endpoint uses TLS, write https:// before it"
+    if endpoint.is_secure and ("Unwrap failed" in details or "Socket closed" in details):
+        # In TLS 1.3 the refusal comes after the handshake, and grpc doesn't pass its reason on.
+        if tls is None or tls.cert_file is None:
+            return "; the server may require a client certificate"
+        return "; the server may have refused the client certificate, and its log says why"
+    if "Hostname Verification" in details or "Peer name" in details:
+        return "; the server's certificate is not valid for this host"
+    if "certificate signature failure" in details:
+        return "; the server's certificate is from another CA that has the same name as the trusted one"
+    return ""

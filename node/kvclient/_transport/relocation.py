@@ -1,0 +1,49 @@
+"""Helps a client to leave a cluster when its Secret names another, after a switch to a standby.
+
+The old cluster still answers reads and keeps watches open, so no failure tells the client to look.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.status import ReasonCode, StatusCode
+
+from kvclient._transport.forking.gate import DropStream, Gate
+from kvclient.errors import KvClientError
+
+__all__ = ["LOOK_S", "StreamMover", "is_fenced"]
+
+#: How often a client that is in use reads its Secret.
+LOOK_S: Final = 1.0
+_RETRY_S: Final = 0.01
+
+
+def is_fenced(error: KvClientError) -> bool:
+    """Whether a write was refused as after a switch.  Below feature level 2, the fence is a CORRUPT alarm."""
+    return error.code is StatusCode.DATA_LOSS or ReasonCode.SWITCHED.numbers_in(error.text) is not None
+
+
+class StreamMover:
+    """Drops a stream once the client has left its cluster.  The stream's owner then opens a new one."""
+
+    def __init__(self, is_left: Callable[[], bool], drop: DropStream, gate: Gate) -> None:
+        self._is_left = is_left
+        self._drop = drop
+        self._gate = gate
+        self._next: asyncio.TimerHandle | asyncio.Task[None] = self._look_later()
+
+    def cancel(self) -> None:
+        self._next.cancel()
+
+    def _look_later(self) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(LOOK_S, self._look)
+
+    def _look(self) -> None:
+        self._next = asyncio.create_task(self._move()) if self._is_left() else self._look_later()
+
+    async def _move(self) -> None:
+        while self._gate.exchanges:
+            await asyncio.sleep(_RETRY_S)
+        self._next = self._look_later()  # dropping calls `cancel`, which must not interrupt this task
+        await self._drop()

@@ -1,0 +1,57 @@
+"""Repeats a write that got no clear answer.  The caller must know that a second copy does no harm."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from kvnode.backoff import Backoff
+from kvnode.status import StatusCode
+
+from kvclient._transport.connection import Connections
+from kvclient.errors import KvClientError, was_refused, without_frames
+
+__all__ = ["Repeater", "is_temporary"]
+
+T = TypeVar("T")
+
+
+class Repeater:
+    """Sends one write until it is answered, for ``timeout_s`` or else for the client's timeout.
+
+    A frozen member takes a whole timeout.  So without ``timeout_s``, a majority of the endpoints is tried
+    however long that takes, and a single endpoint twice.
+    """
+
+    def __init__(self, connections: Connections, timeout_s: float | None = None) -> None:
+        self._now = asyncio.get_running_loop().time
+        self._is_limited = timeout_s is not None
+        self._deadline_s = self._now() + (connections.timeout_s if timeout_s is None else timeout_s)
+        self._min_attempts = 1 if self._is_limited else max(len(connections.endpoints) // 2 + 1, 2)
+        #: Whether an unanswered copy may have been applied, or may still arrive.
+        self.is_in_doubt = False
+
+    @property
+    def timeout_s(self) -> float | None:
+        """The timeout for the next attempt."""
+        return self._deadline_s - self._now() if self._is_limited else None
+
+    async def send(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        backoff, attempts = Backoff(0.02, 0.5), 0
+        while True:
+            try:
+                return await attempt()
+            except KvClientError as error:
+                attempts += 1
+                self.is_in_doubt |= error.is_maybe_applied
+                is_late = attempts >= self._min_attempts and self._now() + backoff.pause_s >= self._deadline_s
+                if is_late or not (self.is_in_doubt and is_temporary(error)):
+                    error.is_maybe_applied = self.is_in_doubt
+                    raise
+                without_frames(error)
+            await asyncio.sleep(backoff.take_s())
+
+
+def is_temporary(error: KvClientError) -> bool:
+    """Whether the same call may succeed once the cluster answers again."""
+    is_unanswered = error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+    return is_unanswered or error.is_maybe_applied or was_refused(error.text)

@@ -1,0 +1,253 @@
+"""Prints exactly the same lines as etcdctl's simple format, because scripts parse them."""
+
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from kvclient._services.watch import WatchBatch
+from kvnode.pb import kv_pb2, rpc_pb2
+
+from kvtools.output.go_text import duration, hex_escaped, size
+from kvtools.output.printer import (
+    AnswerView,
+    ClusterState,
+    EndpointDefrag,
+    EndpointHash,
+    EndpointHealth,
+    EndpointStatus,
+    FileHash,
+    MemberState,
+    Printer,
+    RangeView,
+    RestoredSnapshot,
+    SavedFile,
+    SnapshotFileStatus,
+    TxnViews,
+)
+from kvtools.output.stdout import flush, for_stderr, write_bytes, write_line
+
+if TYPE_CHECKING:
+    from kvtools.output.printer import AnyResponse
+
+__all__ = ["SimplePrinter", "member_row", "state_row", "status_row", "unused_percent"]
+
+
+class SimplePrinter(Printer):
+    """Prints plain lines, with keys and values unchanged, or in hexadecimal if ``is_hex``."""
+
+    def __init__(self, *, is_hex: bool = False) -> None:
+        self._is_hex = is_hex
+
+    def answer(self, response: "AnyResponse", view: AnswerView) -> None:
+        if view.text:
+            write_line(view.text)
+
+    def put(self, response: rpc_pb2.PutResponse) -> None:
+        write_line("OK")
+        if response.HasField("prev_kv"):
+            self._pair(response.prev_kv)
+
+    def range(self, response: rpc_pb2.RangeResponse, view: RangeView) -> None:
+        if view.count_only:
+            write_line(str(response.count))
+            return
+        for kv in response.kvs:
+            if not view.values_only:
+                self._bytes(kv.key)
+            self._bytes(kv.value)
+
+    def delete(self, response: rpc_pb2.DeleteRangeResponse) -> None:
+        write_line(str(response.deleted))
+        for kv in response.prev_kvs:
+            self._pair(kv)
+
+    def txn(self, response: rpc_pb2.TxnResponse, views: TxnViews) -> None:
+        write_line("SUCCESS" if response.succeeded else "FAILURE")
+        self.txn_responses(response, views)
+
+    def before_txn_response(self) -> None:
+        write_line("")
+
+    def watch(self, batch: WatchBatch) -> None:
+        if batch.is_progress and not batch.response.canceled:
+            write_line(f"progress notify: {batch.revision}")
+        for event in batch.events:
+            write_line(kv_pb2.Event.EventType.Name(event.type))
+            if event.HasField("prev_kv"):
+                self._pair(event.prev_kv)
+            self._pair(event.kv)
+
+    def lease_granted(self, response: rpc_pb2.LeaseGrantResponse) -> None:
+        write_line(f"lease {response.ID:016x} granted with TTL({response.TTL}s)")
+
+    def lease_renewed(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
+        write_line(f"lease {response.ID:016x} keepalived with TTL({response.TTL})")
+
+    def lease_time_to_live(self, response: rpc_pb2.LeaseTimeToLiveResponse, *, with_keys: bool) -> None:
+        if response.TTL == -1 and response.grantedTTL == 0:
+            write_line(f"lease {response.ID:016x} already expired")
+            return
+        line = (
+            f"lease {response.ID:016x} granted with TTL({response.grantedTTL}s), remaining({response.TTL}s)"
+        )
+        if with_keys:
+            keys = " ".join(key.decode("utf-8", "surrogateescape") for key in response.keys)
+            line += f", attached keys([{keys}])"
+        write_line(line)
+
+    def leases(self, response: rpc_pb2.LeaseLeasesResponse) -> None:
+        write_line(f"found {len(response.leases)} leases")
+        for lease in response.leases:
+            write_line(f"{lease.ID:016x}")
+
+    def members(self, response: rpc_pb2.MemberListResponse) -> None:
+        for member in response.members:
+            write_line(", ".join(member_row(member)))
+
+    def member_added(self, name: str, response: rpc_pb2.MemberAddResponse) -> None:
+        added = response.member
+        role = " as reader" if added.isReader else " as learner" if added.isLearner else ""
+        cluster_id = response.header.cluster_id
+        write_line(f"Member {added.ID:>16x} added{role} to cluster {cluster_id:>16x}")
+        everyone = []
+        for member in response.members:
+            if member.isReader and member.ID != added.ID:
+                continue  # readers come and go, and a new member needs only the voters to join
+            member_name = name if member.ID == added.ID else member.name
+            everyone += [f"{member_name}={url}" for url in member.peerURLs]
+        everyone.sort()
+        write_line("")
+        write_line(f'ETCD_NAME="{name}"')
+        write_line(f'ETCD_INITIAL_CLUSTER="{",".join(everyone)}"')
+        write_line(f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(response.member.peerURLs)}"')
+        write_line('ETCD_INITIAL_CLUSTER_STATE="existing"')
+
+    def cluster(self, state: ClusterState) -> None:
+        write_line(state.summary)
+        for member in state.members:
+            row = state_row(member)
+            if not member.is_reader:  # programs that were written for version 0.1.0 read these columns
+                row[:3] = member.name, member.role, member.endpoint
+            write_line(", ".join(row))
+
+    def endpoint_status(self, reports: Sequence[EndpointStatus]) -> None:
+        for report in reports:
+            write_line(", ".join(status_row(report)))
+
+    def endpoint_health(self, reports: Sequence[EndpointHealth]) -> None:
+        for report in reports:
+            if report.is_healthy:
+                took = duration(report.took_s)
+                write_line(f"{report.endpoint} is healthy: successfully committed proposal: took = {took}")
+            else:
+                flush()
+                text = f"{report.endpoint} is unhealthy: failed to commit proposal: {report.error}"
+                print(for_stderr(text), file=sys.stderr)
+
+    def endpoint_hashes(self, reports: Sequence[EndpointHash]) -> None:
+        for report in reports:
+            write_line(f"{report.endpoint}, {report.response.hash}, {report.response.hash_revision}")
+
+    def defragmented(self, reports: Sequence[EndpointDefrag]) -> None:
+        for report in reports:
+            if not report.error:
+                took = duration(report.took_s)
+                write_line(f"Finished defragmenting etcd member[{report.endpoint}]. took {took}")
+
+    def alarms(self, response: rpc_pb2.AlarmResponse) -> None:
+        for alarm in response.alarms:
+            write_line(f"memberID:{alarm.memberID} alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} ")
+
+    def leader_moved(self, from_id: int, to_id: int, response: rpc_pb2.MoveLeaderResponse) -> None:
+        write_line(f"Leadership transferred from {from_id:x} to {to_id:x}")
+
+    def file_hash(self, result: FileHash) -> None:
+        write_line(f"{result.hash}, {result.hash_revision}, {result.compact_revision}")
+
+    def snapshot_saved(self, saved: SavedFile) -> None:
+        write_line(f"Snapshot saved at {saved.path}")
+        write_line(f"Server version {saved.server_version}")
+
+    def snapshot_status(self, status: SnapshotFileStatus) -> None:
+        write_line(
+            f"{status.hash:x}, {status.revision}, {status.total_keys}, "
+            f"{size(status.size_bytes)}, {status.version}"
+        )
+
+    def snapshot_restored(self, restored: RestoredSnapshot) -> None:
+        write_line(
+            f"Restored revision {restored.revision} into {restored.data_dir} "
+            f"as member {restored.member_id:x} ({restored.name}) "
+            f"of cluster {restored.cluster_id:x}"
+        )
+
+    # -- private ---------------------------------------------------------------
+
+    def _pair(self, kv: kv_pb2.KeyValue) -> None:
+        self._bytes(kv.key)
+        self._bytes(kv.value)
+
+    def _bytes(self, data: bytes) -> None:
+        write_bytes(hex_escaped(data).encode() if self._is_hex else data)
+
+
+def member_row(member: rpc_pb2.Member) -> list[str]:
+    """Return a member's ID, status, name, peer URLs, client URLs, and whether it is a learner."""
+    return [
+        f"{member.ID:x}",
+        "started" if member.name else "unstarted",
+        member.name,
+        ",".join(member.peerURLs),
+        ",".join(member.clientURLs),
+        _truth(member.isLearner),
+    ]
+
+
+def state_row(member: MemberState) -> list[str]:
+    """Return the columns of ``status``.  A member that has not started has only an ID and peer URLs."""
+    role = member.role
+    if member.is_learner and role not in ("learner", "reader"):
+        role += " (reader)" if member.is_reader else " (learner)"
+    return [
+        member.name or f"{member.id:x}",
+        role,
+        member.endpoint or f"peer {' '.join(member.peer_urls)}",
+        member.version,
+        size(member.size_bytes) if member.size_bytes else "",
+        str(member.raft_index or ""),
+        ", ".join(member.errors),
+    ]
+
+
+def status_row(report: EndpointStatus) -> list[str]:
+    """Return the sixteen columns of ``endpoint status``, in etcdctl's order."""
+    status = report.response
+    return [
+        report.endpoint,
+        f"{status.header.member_id:x}",
+        status.version,
+        status.storageVersion,
+        size(status.dbSize),
+        size(status.dbSizeInUse),
+        f"{unused_percent(status)}%",
+        size(status.dbSizeQuota),
+        _truth(status.leader == status.header.member_id),
+        _truth(status.isLearner),
+        str(status.raftTerm),
+        str(status.raftIndex),
+        str(status.raftAppliedIndex),
+        ", ".join(status.errors),
+        status.downgradeInfo.targetVersion,
+        _truth(status.downgradeInfo.enabled),
+    ]
+
+
+def unused_percent(status: rpc_pb2.StatusResponse) -> int:
+    """Return the unused share of the database file, in percent."""
+    if status.dbSize <= 0:
+        return 0
+    return 100 - status.dbSizeInUse * 100 // status.dbSize
+
+
+def _truth(value: bool) -> str:
+    return "true" if value else "false"
