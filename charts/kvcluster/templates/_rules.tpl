@@ -26,6 +26,10 @@ Services, because Kubernetes deletes them together with their owner. It deletes 
 - apiGroups: [""]
   resources: [limitranges]
   verbs: [list, watch]
+# For grants by label. In a Role, this covers only the Role's own namespace.
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: [get]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch]

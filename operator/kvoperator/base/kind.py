@@ -12,7 +12,7 @@ from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
 from kvoperator.clients.kube import KubeApi, Labels, ResourceType
 from kvoperator.clients.zones import Zones
-from kvoperator.model.auth import AuthStatus
+from kvoperator.model.auth import AuthStatus, Permissions
 from kvoperator.model.consent import ConsentPolicy
 from kvoperator.model.quotas import QuotaCheck
 from kvoperator.model.status import Images
@@ -51,7 +51,9 @@ class Tools:
     ask_archiver: AskArchiver = ask_archiver
     lane_wait_s: float | None = None
     """How long a pass waits for the lanes' proposals; None for no limit."""
-    known_roles: dict[tuple[str, str], tuple[AuthStatus, frozenset[str]]] = field(default_factory=dict)
+    known_roles: dict[tuple[str, str], tuple[AuthStatus, Mapping[str, Permissions]]] = field(
+        default_factory=dict
+    )
     """Each cluster's roles when they were last listed. Listing needs a login, which costs a bcrypt hash."""
     known_quotas: dict[tuple[str, str], QuotaCheck] = field(default_factory=dict)
 

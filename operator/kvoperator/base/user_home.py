@@ -1,19 +1,36 @@
 """Which cluster has a KVUser's account. The KVUser's passes and the clusters' lanes must agree on that."""
 
+from kvoperator.base.tenants import grant_of
 from kvoperator.clients.kube import CLUSTERS, KubeReader, Manifest
 from kvoperator.model.follow import is_following
+from kvoperator.model.grants import Grant, read_grants
+from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.status import parse_previous_status
+from kvoperator.model.users import cluster_namespace, tenant_of
 
-__all__ = ["home_of"]
+__all__ = ["home_of", "visible_cluster"]
+
+
+async def visible_cluster(
+    kube: KubeReader, user: Manifest, name: str
+) -> tuple[Manifest | None, Grant | None]:
+    """The cluster, and a tenant's grant. To a tenant without one, the cluster doesn't exist."""
+    cluster, tenant = await kube.get(CLUSTERS, cluster_namespace(user), name), tenant_of(user)
+    if cluster is None or not tenant:
+        return cluster, None
+    try:
+        grant = await grant_of(kube, read_grants(Reader(cluster["spec"], "spec")), tenant)
+    except SpecError:
+        grant = None
+    return cluster if grant else None, grant
 
 
 async def home_of(kube: KubeReader, user: Manifest, named: str) -> str:
     """The cluster that the spec has ``named``; after a change, the former one until that can have users."""
-    namespace = user["metadata"]["namespace"]
     former: str = (user.get("status") or {}).get("cluster", named)
-    if former == named or await kube.get(CLUSTERS, namespace, former) is None:
+    if former == named or (await visible_cluster(kube, user, former))[0] is None:
         return named
-    cluster = await kube.get(CLUSTERS, namespace, named)
+    cluster, _ = await visible_cluster(kube, user, named)
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         return former
     status = parse_previous_status(named, cluster.get("status") or {})

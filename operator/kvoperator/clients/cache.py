@@ -19,6 +19,7 @@ from kvoperator.clients.kube import (
     EVENTS,
     JOBS,
     LIMIT_RANGES,
+    NAMESPACES,
     NETWORK_POLICIES,
     PODS,
     SECRETS,
@@ -58,9 +59,10 @@ _WATCHED: Final[Mapping[ResourceType, Labels]] = {
 }
 
 _PAUSE_S: Final = 0.2
-_MAX_AGE_S: Final = {SECRETS: 300.0, EVENTS: 10.0}
-"""Objects of these types are not watched, but read again after this time. Watching Secrets would need the
-right to list all of them. There are many Events, and they are needed only while something is wrong."""
+_MAX_AGE_S: Final = {SECRETS: 300.0, EVENTS: 10.0, NAMESPACES: 5.0}
+"""Objects of these types are not watched, but read again after this time. Watching Secrets or Namespaces
+would need the right to list all of them. There are many Events, and they are needed only while something is
+wrong."""
 
 _MAX_ABSENCE_S: Final = 10.0
 """An object that didn't exist is looked for again after this time, if the watch would not report it."""
@@ -116,6 +118,13 @@ class Cache:
         """The known objects of this type in all namespaces."""
         return [obj for (kind, _), feed in self._all.items() if kind is resource for obj in feed.known()]
 
+    def watches(self, namespace: str) -> bool:
+        return (CLUSTERS, None) in self._all or (CLUSTERS, namespace) in self._all
+
+    def is_refused(self, resource: ResourceType, namespace: str) -> bool:
+        """Whether the operator has lost its rights in this one namespace, so that its copies are outdated."""
+        return (resource, namespace) in self._all and self._all[resource, namespace].is_refused
+
     def report_all(self, resource: ResourceType) -> None:
         """Report each object of this type as changed."""
         for (kind, _), feed in self._all.items():
@@ -142,7 +151,7 @@ class Cache:
     # -- KubeApi ---------------------------------------------------------------
 
     async def get(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
-        if resource is SECRETS:
+        if resource in (SECRETS, NAMESPACES):
             return next(iter(await self._recent(resource, namespace, name)), None)
         feed, key, now_s = self._feed(resource, namespace), (resource, namespace, name), self._clock()
         found = await feed.get((namespace, name))

@@ -112,6 +112,10 @@ class Feed:
         self._deleted: deque[str] = deque(maxlen=_REMEMBERED_DELETIONS)
         """The uids of objects that are gone. The watch may still report earlier changes of them."""
 
+    @property
+    def is_refused(self) -> bool:
+        return bool(self._refusal)
+
     async def get(self, key: Key) -> Manifest | None:
         await self._refresh([key])
         found = self._objects.get(key)
@@ -186,6 +190,7 @@ class Feed:
             key: obj for key, obj in before.items() if _version(obj) > version and obj is not earlier.get(key)
         }
         self._objects, self._version, self.is_complete = _Objects(listed), version, True
+        self._refusal = ""
         self.was_listed.set()
         self.was_answered.set()
         for key in before.keys() | listed.keys():

@@ -34,6 +34,7 @@ __all__ = [
     "JOBS",
     "LEASES",
     "LIMIT_RANGES",
+    "NAMESPACES",
     "NETWORK_POLICIES",
     "PODS",
     "SECRETS",
@@ -112,6 +113,7 @@ CLAIMS: Final = ResourceType("v1", "persistentvolumeclaims", "PersistentVolumeCl
 SERVICES: Final = ResourceType("v1", "services", "Service")
 SERVICE_ACCOUNTS: Final = ResourceType("v1", "serviceaccounts", "ServiceAccount")
 LIMIT_RANGES: Final = ResourceType("v1", "limitranges", "LimitRange")
+NAMESPACES: Final = ResourceType("v1", "namespaces", "Namespace")
 SECRETS: Final = ResourceType("v1", "secrets", "Secret")
 # A namespace can have thousands of Events. The operator reads only warnings.
 EVENTS: Final = ResourceType("v1", "events", "Event", "type=Warning")

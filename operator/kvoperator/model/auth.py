@@ -22,8 +22,10 @@ __all__ = [
     "RevokePermission",
     "RevokeRole",
     "SetPassword",
+    "add_permission",
     "login_secret_name",
     "password_problem",
+    "range_of_prefix",
     "read_login_secret",
     "read_root_secret",
     "root_secret_name",
@@ -36,6 +38,19 @@ _MAX_PASSWORD_BYTES: Final = 72
 Access = Literal["read", "write", "readwrite"]
 Permissions = Mapping[tuple[bytes, bytes], Access]
 """The access to each range of keys, by its first key and its end."""
+
+
+def range_of_prefix(prefix: str) -> tuple[bytes, bytes]:
+    start = prefix.encode()
+    # UTF-8 never has the byte 0xff, so the last byte can be raised.
+    return (start, start[:-1] + bytes([start[-1] + 1])) if start else (b"\0", b"\0")
+
+
+def add_permission(
+    found: dict[tuple[bytes, bytes], Access], keys: tuple[bytes, bytes], access: Access
+) -> None:
+    """A role has one access for each range, so two entries for the same range add up."""
+    found[keys] = access if found.get(keys, access) == access else "readwrite"
 
 
 def root_secret_name(cluster: str) -> str:

@@ -7,7 +7,15 @@ from typing import Any
 from kvoperator.model import names
 from kvoperator.model.reading import Reader, SpecError
 
-__all__ = ["AllowList", "NamespacePolicy", "member_labels", "policies_for", "read_allow_list"]
+__all__ = [
+    "AllowList",
+    "NamespacePolicy",
+    "as_stored",
+    "member_labels",
+    "policies_for",
+    "read_allow_list",
+    "selects",
+]
 
 
 _Json = Mapping[str, Any]
@@ -43,20 +51,20 @@ def read_allow_list(reader: Reader) -> AllowList | None:
     if not reader.boolean("enabled", True):
         raise SpecError(reader.path("enabled"), False, "true if allowedClients is set")
     clients, scrapers = (
-        tuple(map(_as_stored, reader.values(name))) for name in ("allowedClients", "allowedScrapers")
+        tuple(map(as_stored, reader.values(name))) for name in ("allowedClients", "allowedScrapers")
     )
     return AllowList(clients=clients, scrapers=scrapers)
 
 
-def _as_stored(value: object) -> object:
+def as_stored(value: object) -> object:
     """Drop the empty fields that the API server drops, or the live policy would differ for ever."""
     if isinstance(value, Mapping):
         return {
-            key: _as_stored(one)
+            key: as_stored(one)
             for key, one in value.items()
             if one != [] and (key, one) != ("matchLabels", {})
         }
-    return [_as_stored(one) for one in value] if isinstance(value, list) else value
+    return [as_stored(one) for one in value] if isinstance(value, list) else value
 
 
 def member_labels(cluster: str, replicas: int, added: _Labels) -> list[_Labels]:
@@ -85,7 +93,7 @@ def policies_for(
         # A namespace may have the policies of a thousand other clusters, so skip those quickly.
         if _cluster_of(selector) not in (None, cluster) or _is_own(policy["metadata"], cluster):
             continue
-        selected = [_selects(selector, labels) for labels in pods]
+        selected = [selects(selector, labels) for labels in pods]
         if any(selected):
             types = spec.get("policyTypes") or ["Ingress"]
             rules = spec.get("ingress", ()) if "Ingress" in types else ()
@@ -114,7 +122,7 @@ def _cluster_of(selector: _Json) -> str | None:
     return labels.get(names.LABEL_CLUSTER)
 
 
-def _selects(selector: _Json, labels: _Labels) -> bool:
+def selects(selector: _Json, labels: _Labels) -> bool:
     return (selector.get("matchLabels") or {}).items() <= labels.items() and all(
         _holds(one, labels.get(one["key"])) for one in selector.get("matchExpressions") or ()
     )

@@ -7,19 +7,24 @@ from typing import Any, Final
 
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.users import qualified_name
 
 __all__ = [
     "CLUSTER_OWNER",
+    "GRANT_OWNER",
     "QuotaCheck",
     "QuotaRule",
     "StoredQuotas",
     "UserQuotas",
+    "read_limits",
     "read_quotas",
     "read_user_quotas",
 ]
 
 CLUSTER_OWNER: Final = "KVCluster"
 """Without the cluster's name, so that a restored cluster or a standby takes the rules over."""
+GRANT_OWNER: Final = "grant for "
+"""The tenant's namespace follows."""
 _USER_OWNER: Final = "KVUser "
 _PATTERN: Final = re.compile(r"[^*]*(\*/)*")
 _MAX_PREFIX_BYTES: Final = 256
@@ -38,7 +43,12 @@ class QuotaRule:
 
     @property
     def is_managed(self) -> bool:
-        return self.owner == CLUSTER_OWNER or self.owner.startswith(_USER_OWNER)
+        return self.owner == CLUSTER_OWNER or self.owner.startswith((_USER_OWNER, GRANT_OWNER))
+
+    @property
+    def tenant(self) -> str:
+        """The namespace whose grant has this rule; empty for other rules."""
+        return self.owner.removeprefix(GRANT_OWNER) if self.owner.startswith(GRANT_OWNER) else ""
 
     @property
     def base(self) -> str:
@@ -65,11 +75,16 @@ class UserQuotas:
     generation: int
     rules: tuple[QuotaRule, ...] = ()
     writable: tuple[str, ...] = ()
+    granted: str = ""
+    """For a tenant: the prefix of its grant."""
     error: str = ""
 
     @property
     def owner(self) -> str:
         return _USER_OWNER + self.name
+
+    def may_limit(self, rule: QuotaRule) -> bool:
+        return rule.base.startswith(self.writable) and rule.base.startswith(self.granted)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,21 +116,28 @@ def read_quotas(spec: Reader, owner: str = CLUSTER_OWNER) -> tuple[QuotaRule, ..
         if not _PATTERN.fullmatch(prefix) or len(prefix.encode()) > _MAX_PREFIX_BYTES:
             bound = f"at most {_MAX_PREFIX_BYTES} bytes, with wildcards only at its end, as in /apps/*/"
             raise SpecError(one.path("prefix"), prefix, bound)
-        keys, size, rate = (_limit(one, name) for name in ("maxKeys", "maxBytes", "maxBytesPerSecond"))
-        rules[prefix] = QuotaRule(prefix, owner, keys, size, rate, one.boolean("reportOnly", False))
+        rules[prefix] = QuotaRule(prefix, owner, *read_limits(one), one.boolean("reportOnly", False))
         one.refuse_others()
     return tuple(rules.values())
 
 
-def read_user_quotas(user: Mapping[str, Any]) -> UserQuotas:
+def read_limits(rule: Reader) -> tuple[int, int, int]:
+    return _limit(rule, "maxKeys"), _limit(rule, "maxBytes"), _limit(rule, "maxBytesPerSecond")
+
+
+def read_user_quotas(user: Mapping[str, Any], granted: str) -> UserQuotas:
     """An error here must not keep the KVUser's own passes from revoking a permission, so it isn't raised."""
     metadata, spec = user["metadata"], Reader(user["spec"], "spec")
-    found = UserQuotas(name=metadata["name"], uid=metadata["uid"], generation=metadata.get("generation", 0))
+    found = UserQuotas(
+        name=qualified_name(user),
+        uid=metadata["uid"],
+        generation=metadata.get("generation", 0),
+        granted=granted,
+    )
     try:
         writes = (one for one in spec.sections("permissions") if one.text("access") in ("Write", "ReadWrite"))
-        found = replace(
-            found, writable=tuple(one.text("prefix") or "" for one in writes if one.has("prefix"))
-        )
+        prefixes = tuple(write.text("prefix") or "" for write in writes if write.has("prefix"))
+        found = replace(found, writable=(granted,) if granted and not spec.has("permissions") else prefixes)
         return replace(found, rules=read_quotas(spec, found.owner))
     except SpecError as error:
         return replace(found, error=str(error))

@@ -61,3 +61,4 @@ class Sections(TypedDict, total=False):
     readers: ReadersStatus
     restore: RestoreStatus
     storage: StorageStatus
+    tenants: dict[str, Any]

@@ -16,6 +16,7 @@ from kvoperator.model.auth import read_login_secret, read_root_secret
 from kvoperator.model.backup import BackupSpec, read_backup
 from kvoperator.model.common_metadata import CommonMetadata, read_common_metadata
 from kvoperator.model.follow import FollowSpec, read_follow
+from kvoperator.model.grants import Grant, read_grants
 from kvoperator.model.history import QuotaCompaction, read_quota_compaction
 from kvoperator.model.network import AllowList, read_allow_list
 from kvoperator.model.places import RestoreSpec, S3Bucket, S3Object, VolumeFile, read_restore, read_s3_bucket
@@ -142,6 +143,7 @@ class ClusterSpec:
     common_metadata: CommonMetadata = field(default_factory=CommonMetadata)
     config: MemberConfig = field(default_factory=MemberConfig)
     quotas: tuple[QuotaRule, ...] = ()
+    grants: tuple[Grant, ...] = ()
     tls: TlsSpec | None = None
     closes_peer_port: bool = True
     """Whether the operator may create a NetworkPolicy. It lets only members connect to the peer port."""
@@ -207,6 +209,7 @@ def parse_cluster_spec(spec: Mapping[str, object], cluster: str = "") -> Cluster
         common_metadata=read_common_metadata(reader.section("commonMetadata")),
         config=_config(reader.section("config"), storage),
         quotas=read_quotas(reader),
+        grants=read_grants(reader),
         tls=read_tls(reader.section("tls"), cluster) if reader.has("tls") else None,
         closes_peer_port=reader.section("networkPolicy").boolean("enabled", True),
         service=read_service(reader.section("service")),

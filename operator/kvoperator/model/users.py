@@ -1,21 +1,36 @@
-"""The names that a KVUser has in its cluster. They tell the operator's accounts from those of people."""
+"""The names that a KVUser has in its cluster. They tell the operator's accounts from those of people.
 
+A tenant's names have its namespace and a slash in front. No KVUser can choose a name with a slash, so none
+can take the account of another namespace.
+"""
+
+import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from kvoperator.model.auth import ROOT
 from kvoperator.model.reading import Reader, SpecError
 
-__all__ = ["AWAITED_ROLE_PREFIX", "AWAITED_ROLE_VARIABLE", "Identity", "identity_of", "identity_of_role"]
+__all__ = [
+    "AWAITED_ROLE_PREFIX",
+    "AWAITED_ROLE_VARIABLE",
+    "Identity",
+    "cluster_namespace",
+    "identity_of",
+    "identity_of_role",
+    "qualified_name",
+    "tenant_of",
+]
 
 AWAITED_ROLE_VARIABLE: Final = "KVNODE_AWAITED_ROLE"
 """A member refuses the KVUsers' accounts until the role that this variable names exists."""
 AWAITED_ROLE_PREFIX: Final = "kvusers-checked:"
 _USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
-"""At most 64 characters, the limit of a certificate's common name."""
-_ROLE: Final = re.compile(rf"kvuser:([a-z0-9][a-z0-9.-]*)(?::({_USERNAME.pattern}))?")
+_MAX_NAME_LENGTH: Final = 64
+"""The limit of a certificate's common name."""
+_ROLE: Final = re.compile(rf"kvuser:(?:([a-z0-9-]+)/)?([a-z0-9][a-z0-9.-]*)(?::({_USERNAME.pattern}))?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +41,8 @@ class Identity:
     user: str
     role: str
     """It also marks the user as the operator's, who creates it only while the user's name is free."""
+    tenant: str
+    """The KVUser's namespace; empty if that is the cluster's."""
 
     @property
     def stand_in(self) -> str:
@@ -33,21 +50,51 @@ class Identity:
         return f"{self.user}+next"
 
 
-def identity_of(name: str, spec: Mapping[str, object]) -> Identity:
-    reader = Reader(spec, "spec")
+def cluster_namespace(kvuser: Mapping[str, Any]) -> str:
+    reference = (kvuser.get("spec") or {}).get("clusterRef") or {}
+    return str(reference.get("namespace") or kvuser["metadata"]["namespace"])
+
+
+def tenant_of(kvuser: Mapping[str, Any]) -> str:
+    """The KVUser's namespace; empty if that is its cluster's."""
+    namespace: str = kvuser["metadata"]["namespace"]
+    return "" if namespace == cluster_namespace(kvuser) else namespace
+
+
+def qualified_name(kvuser: Mapping[str, Any]) -> str:
+    """What the KVUser is called in its cluster's namespace."""
+    return _qualified(tenant_of(kvuser), kvuser["metadata"]["name"])
+
+
+def identity_of(kvuser: Mapping[str, Any]) -> Identity:
+    name, reader = kvuser["metadata"]["name"], Reader(kvuser.get("spec") or {}, "spec")
     user = reader.text("username") or name
     if user == ROOT or not _USERNAME.fullmatch(user):
         bound = "a name other than root, of at most 64 letters, digits and the characters _.@-"
         raise SpecError("spec.username" if reader.has("username") else "metadata.name", user, bound)
     reference = reader.section("clusterRef")
     cluster = reference.required_text("name")
+    reference.text("namespace")
     reference.refuse_others()
-    return Identity(cluster=cluster, user=user, role=f"kvuser:{name}" + ("" if user == name else f":{user}"))
+    return _identity(cluster, tenant_of(kvuser), name, user)
 
 
 def identity_of_role(cluster: str, role: str) -> Identity | None:
     """None if the operator can't have made this role."""
     found = _ROLE.fullmatch(role)
-    if found is None or found[1] == found[2] or (user := found[2] or found[1]) == ROOT:
+    if found is None or found[2] == found[3] or (user := found[3] or found[2]) == ROOT:
         return None
-    return Identity(cluster=cluster, user=user, role=role)
+    return _identity(cluster, found[1] or "", found[2], user)
+
+
+def _identity(cluster: str, tenant: str, name: str, username: str) -> Identity:
+    role = f"kvuser:{_qualified(tenant, name)}" + ("" if username == name else f":{username}")
+    user = _qualified(tenant, username)
+    if tenant and len(user) > _MAX_NAME_LENGTH:
+        suffix = "~" + hashlib.sha256(user.encode()).hexdigest()[:32]  # no KVUser can choose a tilde either
+        user = user[: _MAX_NAME_LENGTH - len(suffix)] + suffix
+    return Identity(cluster=cluster, user=user, role=role, tenant=tenant)
+
+
+def _qualified(tenant: str, name: str) -> str:
+    return f"{tenant}/{name}" if tenant else name

@@ -93,8 +93,11 @@ class Cluster:
         return {pod["metadata"]["name"]: pod for pod in found}
 
     def own(self, kind: str) -> list[Json]:
-        """The KVSnapshots or KVUsers of this cluster, oldest first."""
+        """The KVSnapshots or KVUsers of this cluster in its own namespace, oldest first."""
         found = [one for one in self.kubectl.all(kind) if at(one, "spec", "clusterRef", "name") == self.name]
+        found = [
+            live for live in found if at(live, "spec", "clusterRef", "namespace") in (None, self.namespace)
+        ]
         return sorted(found, key=lambda one: one["metadata"]["creationTimestamp"])
 
     def again(self) -> "Cluster":

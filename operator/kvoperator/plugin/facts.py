@@ -98,6 +98,8 @@ def collect(session: ClusterSession) -> Json:
         "operation": cluster.status("operation"),
         "members": members,
         "readers": cluster.status("readers"),
+        "users": [user["metadata"]["name"] for user in users],
+        "tenants": cluster.status("tenants") or {},
         "certificates": certificates,
         "backup": (cluster.status("backup") or {}) if cluster.spec.get("backup") else None,
         "lastSnapshot": _snapshot(succeeded[-1]) if succeeded else None,

@@ -51,6 +51,7 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
     for label, text in (
         *_risks(facts, now_s),
         *_details(facts, now_s),
+        *_users(facts),
         *_changes(facts),
         *_closing_lines(facts),
     ):
@@ -112,6 +113,18 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
         for one in readers.get("members") or ():
             if not one.get("ready"):
                 yield "", f"{one['name']}: {one.get('message')}"
+
+
+def _users(facts: Json) -> Iterator[tuple[str, str]]:
+    if users := facts.get("users"):
+        yield "Users", ", ".join(users)
+    for number, (namespace, tenant) in enumerate(facts.get("tenants", {}).items()):
+        shown = ", ".join(tenant["users"]) or "no KVUser"
+        if more := tenant["userCount"] - len(tenant["users"]):
+            shown += f" and {more} more"
+        if not tenant["watched"]:
+            shown = "add this namespace to the operator's watchNamespaces"
+        yield "" if number else "Tenants", f"{namespace} has {tenant['prefix']}: {shown}"
 
 
 def _changes(facts: Json) -> Iterator[tuple[str, str]]:

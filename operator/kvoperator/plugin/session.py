@@ -11,6 +11,7 @@ from kvtools.ctl.session import CommandFailedError, Session
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names
 from kvoperator.model.transport import Side
+from kvoperator.model.users import tenant_of
 from kvoperator.plugin.cluster import Cluster, find_cluster, is_pod_ready
 from kvoperator.plugin.forwards import Forwards
 from kvoperator.plugin.kubectl import USERS, Json, Kubectl, at
@@ -65,6 +66,11 @@ class ClusterSession(Session):
         found = self.kubectl.find(USERS, self.kvuser)
         if found is None:
             raise CommandFailedError(f"there is no KVUser {self.kvuser}. To see all: kubectl get kvusers -A")
+        if tenant_of(found):
+            raise CommandFailedError(
+                f"the cluster of KVUser {self.kvuser} is in another namespace. "
+                "Run kvctl in a pod that mounts its Secret"
+            )
         return found
 
     def client(self) -> "Client":

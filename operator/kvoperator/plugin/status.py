@@ -28,7 +28,7 @@ __all__ = ["status"]
     help="Output format.",
 )
 def status(name: str | None, output: str | None) -> None:
-    """Show members, certificates, backups, what the cluster would survive, and what is wrong.
+    """Show members, certificates, backups, users, what the cluster would survive, and what is wrong.
 
     The exit code is 1 if the cluster doesn't serve, or if that is unknown. For more about each member, use
     `endpoint status`.

@@ -5,8 +5,9 @@ from dataclasses import dataclass, replace
 
 from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
+from kvoperator.base.user_home import home_of, visible_cluster
 from kvoperator.clients.accounts import AccountsApi
-from kvoperator.clients.kube import CLUSTERS, Manifest
+from kvoperator.clients.kube import Manifest
 from kvoperator.cluster.observe import observe_objects
 from kvoperator.cluster.observe_tls import observe_tls
 from kvoperator.cluster.plan.facts.transport import next_transport
@@ -14,10 +15,11 @@ from kvoperator.manifests.tls import transport_of, wanted_transport
 from kvoperator.model import auth, names, tls
 from kvoperator.model.conditions import Reason
 from kvoperator.model.follow import is_following
+from kvoperator.model.grants import Grant
 from kvoperator.model.reading import SpecError
 from kvoperator.model.spec import ClusterSpec, parse_cluster_spec
 from kvoperator.model.status import parse_previous_status
-from kvoperator.model.users import Identity
+from kvoperator.model.users import Identity, cluster_namespace
 from kvoperator.user.plan import Account, Accounts
 from kvoperator.user.status import BlockedError
 
@@ -36,13 +38,17 @@ class UserCluster:
     """Why its users can't be changed now; empty if they can."""
     user_quotas: tuple[Manifest, ...] = ()
     """`status.quotas.users`."""
+    grant: Grant | None = None
+    """None for a KVUser in the cluster's own namespace."""
 
     @property
     def service_url(self) -> str:
         return names.service_url(self.name, self.namespace, has_tls=self.spec.has_tls)
 
     def needs_secret(self, name: str) -> bool:
-        """Whether the cluster uses a Secret of this name, or will once TLS or authentication is managed."""
+        """Whether the cluster uses this Secret beside the KVUser, or will with managed TLS or logins."""
+        if self.grant is not None:
+            return False
         cluster, spec = self.name, self.spec
         of_auth = (auth.root_secret_name, auth.login_secret_name)
         of_tls = (tls.client_ca_secret, tls.peer_ca_secret, tls.server_secret, tls.peer_secret)
@@ -60,15 +66,26 @@ class UserCluster:
         return await open_accounts(tools, self.namespace, self.spec, urls, logs_in=logs_in)
 
 
-async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
-    """The cluster of this name in the KVUser's own namespace. Raises BlockedError if there is none."""
-    cluster = await tools.cache.get(CLUSTERS, namespace, name)
+async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> UserCluster:
+    """The cluster that has the KVUser's account. Raises BlockedError if there is none."""
+    namespace, name, cluster, grant = cluster_namespace(user), identity.cluster, None, None
+    if tools.cache.watches(namespace):
+        name = await home_of(tools.cache, user, name)
+        cluster, grant = await visible_cluster(tools.cache, user, name)
+    if identity.tenant and grant is None:
+        message = (
+            f"ask the owner of KVCluster {namespace}/{name} to add {{namespace: {identity.tenant}}} to its "
+            "spec.grants. If that is done, check spec.clusterRef, and that one operator watches "
+            "both namespaces"
+        )
+        raise BlockedError(Reason.NOT_GRANTED, message)
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:
         raise BlockedError(Reason.CLUSTER_MISSING, f"namespace {namespace} has no KVCluster {name}")
     try:
         spec = await _present_spec(tools, cluster)
     except SpecError as error:
-        raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {error}") from error
+        problem = "its owner must correct its spec" if grant else error
+        raise BlockedError(Reason.CLUSTER_NOT_READY, f"KVCluster {name}: {problem}") from error
     status = cluster.get("status") or {}
     before = parse_previous_status(name, status)
     cluster_id = before.cluster_id
@@ -88,6 +105,7 @@ async def find_cluster(tools: Tools, namespace: str, name: str) -> UserCluster:
         cluster_id=cluster_id,
         ordinals=ordinals,
         obstacle=obstacle,
+        grant=grant,
         user_quotas=tuple(before.sections.get("quotas", {}).get("users", ())),
     )
 

@@ -16,10 +16,10 @@ _REASONS: Final = {
 
 
 def quota_problem(user: Manifest, cluster: UserCluster) -> tuple[Reason, str] | None:
-    if not user["spec"].get("quotas"):
-        return None
     current = user["metadata"]["uid"], user["metadata"].get("generation", 0)
     for entry in cluster.user_quotas:
         if (entry["uid"], entry["generation"]) == current:
             return (_REASONS[entry["reason"]], entry["message"]) if entry["reason"] in _REASONS else None
+    if not user["spec"].get("quotas"):
+        return None
     return Reason.QUOTA_PENDING, f"KVCluster {cluster.name} has not set the quotas yet"

@@ -7,14 +7,14 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from kvoperator.base.kind import Tools
-from kvoperator.base.user_home import home_of
 from kvoperator.clients.kube import USERS, Manifest
 from kvoperator.errors import KubeConflictError, KubeNotFoundError, KubeRefusedError, MemberError
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import FINALIZER
 from kvoperator.model.reading import SpecError
+from kvoperator.model.users import cluster_namespace
 from kvoperator.user.cluster import find_cluster
-from kvoperator.user.spec import parse_user_spec
+from kvoperator.user.spec import parse_user_spec, within_grant
 from kvoperator.user.status import BlockedError, write_status
 from kvoperator.user.sync import Sync
 
@@ -55,12 +55,12 @@ class UserReconciler:
             return _RETRY_CONFLICT_S
 
     async def _sync(self, user: Manifest, memory: _Memory) -> float:
-        tools, namespace = self._tools, user["metadata"]["namespace"]
+        tools, namespace = self._tools, cluster_namespace(user)
         try:
-            spec = parse_user_spec(user["metadata"]["name"], user.get("spec") or {})
-            cluster = await find_cluster(
-                tools, namespace, await home_of(tools.cache, user, spec.identity.cluster)
-            )
+            spec = parse_user_spec(user)
+            cluster = await find_cluster(tools, user, spec.identity)
+            if cluster.grant is not None:
+                spec = within_grant(user, spec, cluster.grant)
             sync = Sync(tools, user, spec, cluster, memory.checked)
             if cluster.obstacle:
                 if not cluster.spec.is_paused and abs(tools.clock() - memory.renewed_s) >= _POLL_S:
@@ -85,7 +85,7 @@ class UserReconciler:
             tools.cache.forget_secrets(namespace)
             reason, message = Reason.CLUSTER_NOT_READY, f"the operator can't manage users: {error}"
         await write_status(tools, user, reason, message)
-        return _RETRY_S if reason is Reason.CLUSTER_NOT_READY else _POLL_S
+        return _RETRY_S if reason in (Reason.CLUSTER_NOT_READY, Reason.QUOTA_PENDING) else _POLL_S
 
     async def _remove_finalizer(self, user: Manifest) -> None:
         """Version 0.2.0 set one. Without an operator, it blocks the deletion of the namespace."""

@@ -8,6 +8,7 @@ from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
 from kvoperator.model.consent import consent_for_user
+from kvoperator.model.users import qualified_name
 from kvoperator.user.cluster import UserCluster
 from kvoperator.user.status import BlockedError
 
@@ -18,13 +19,13 @@ __all__ = ["Sources"]
 class Sources:
     tools: Tools
     cluster: UserCluster
-    kvuser: str
+    kvuser: Manifest
     warning: str = ""
     """Names a Secret that was used without consent."""
 
     async def read(self, name: str) -> dict[str, bytes]:
         """The content of a Secret that the KVUser names. No consent reveals a cluster's own credentials."""
-        secret = await self.tools.kube.get(SECRETS, self.cluster.namespace, name)
+        secret = await self.tools.kube.get(SECRETS, self.kvuser["metadata"]["namespace"], name)
         is_managed = secret and has_labels(secret, {"app.kubernetes.io/managed-by": names.FIELD_MANAGER})
         if is_managed or self.cluster.needs_secret(name):
             message = f"Secret {name} belongs to a cluster or another KVUser, so the operator doesn't copy it"
@@ -34,7 +35,9 @@ class Sources:
         return content_of(secret)
 
     def require_consent(self, secret: Manifest) -> None:
-        if missing := consent_for_user(secret, self.kvuser):
-            if self.tools.consent.is_enforced:
+        own = self.kvuser["metadata"]
+        is_beside = secret["metadata"]["namespace"] == own["namespace"]
+        if missing := consent_for_user(secret, own["name"] if is_beside else qualified_name(self.kvuser)):
+            if self.tools.consent.is_enforced or not is_beside:
                 raise BlockedError(Reason.NOT_ALLOWED, missing.message)
             self.warning = self.tools.consent.explain(missing.message)

@@ -1,14 +1,15 @@
 """`KVUser.spec`, parsed and checked. The rules in the CRD refuse the same errors when it is applied."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
-from kvoperator.model.auth import Access, Permissions
+from kvoperator.model.auth import Access, Permissions, add_permission, range_of_prefix
+from kvoperator.model.grants import Grant
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.users import Identity, identity_of
 
-__all__ = ["DEFAULT_KEYS", "UserSpec", "parse_user_spec"]
+__all__ = ["DEFAULT_KEYS", "UserSpec", "parse_user_spec", "within_grant"]
 
 DEFAULT_KEYS: Final = {
     "endpoints": "endpoints",
@@ -36,14 +37,16 @@ class UserSpec:
     secret_name: str
     keys: Mapping[str, str]
     mount_path: str
+    exceeds_grant: bool = False
+    """The KVUser asks for more than ``permissions``."""
 
 
-def parse_user_spec(name: str, spec: Mapping[str, object]) -> UserSpec:
+def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
     """Raises SpecError, which names the field."""
-    reader = Reader(spec, "spec")
+    name, reader = user["metadata"]["name"], Reader(user.get("spec") or {}, "spec")
     secret, source = reader.section("secret"), reader.section("passwordSecretRef")
     found = UserSpec(
-        identity=identity_of(name, spec),
+        identity=identity_of(user),
         permissions=_permissions(reader),
         has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
         password_source=(
@@ -73,6 +76,14 @@ def parse_user_spec(name: str, spec: Mapping[str, object]) -> UserSpec:
     return found
 
 
+def within_grant(user: Mapping[str, Any], spec: UserSpec, grant: Grant) -> UserSpec:
+    """A tenant gets the granted part of what it asks for, and by default its whole prefix."""
+    if user["spec"].get("permissions") is None:
+        return replace(spec, permissions={range_of_prefix(grant.prefix): "readwrite"})
+    confined = grant.confine(spec.permissions)
+    return replace(spec, permissions=confined, exceeds_grant=confined != spec.permissions)
+
+
 def _keys(reader: Reader) -> dict[str, str]:
     keys = {field: reader.text(field) or default for field, default in DEFAULT_KEYS.items()}
     reader.refuse_others()
@@ -88,12 +99,8 @@ def _permissions(reader: Reader) -> Permissions:
         if one.has("prefix") == bool(one.text("key")):
             raise SpecError(one.path(""), None, "set to exactly one of prefix and key")
         if one.has("prefix"):
-            start = (one.text("prefix") or "").encode()
-            # UTF-8 never has the byte 0xff, so the last byte can be raised.
-            keys = (start, start[:-1] + bytes([start[-1] + 1])) if start else (b"\0", b"\0")
+            keys = range_of_prefix(one.text("prefix") or "")
         else:
             keys = (one.required_text("key").encode(), b"")
-        access = _ACCESS[one.choice("access", _ACCESS, "")]
-        # A role has one access for each range, so two entries for the same range add up.
-        found[keys] = access if found.get(keys, access) == access else "readwrite"
+        add_permission(found, keys, _ACCESS[one.choice("access", _ACCESS, "")])
     return found

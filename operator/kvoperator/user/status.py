@@ -39,7 +39,9 @@ async def write_status(
     ready = condition(ConditionType.READY, reason in _READY, reason, message, generation=generation)
     conditions = merge_conditions(old, [ready], now_text=to_timestamp(tools.clock()))
     status = {"observedGeneration": generation, "conditions": [one.to_json() for one in conditions]}
-    if patch := merge_patch(before, {**before, **status, **(fields or {})}):
+    hidden = ("cluster", "clusterID") if reason is Reason.NOT_GRANTED else ()
+    kept = {name: value for name, value in before.items() if name not in hidden}
+    if patch := merge_patch(before, {**kept, **status, **(fields or {})}):
         await tools.guard.confirm(is_harmless=True)
         user = await tools.cache.patch(
             USERS,

@@ -8,7 +8,8 @@ from kvoperator.base.kind import Tools
 from kvoperator.base.passwords import new_password, write_secret
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SECRETS, SERVICES, Manifest
-from kvoperator.model.auth import AuthChange, AuthStatus, password_problem
+from kvoperator.model.auth import AuthChange, AuthStatus, GrantPermission, password_problem
+from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import hex_id
 from kvoperator.model.status import from_timestamp, to_timestamp
@@ -26,6 +27,7 @@ __all__ = ["Sync"]
 
 logger = logging.getLogger(__name__)
 
+_WAITING_FOR_CLUSTER: Final = (Reason.CLUSTER_NOT_READY, Reason.AUTHENTICATION_OFF, Reason.QUOTA_PENDING)
 _SHOW_DRIFT_S: Final = 3600.0
 """How long `kubectl get` shows that a password was reset: as long as Kubernetes keeps the Event."""
 
@@ -41,14 +43,14 @@ class Sync:
     _sources: Sources = field(init=False)
 
     def __post_init__(self) -> None:
-        self._sources = Sources(self.tools, self.cluster, self.user["metadata"]["name"])
+        self._sources = Sources(self.tools, self.cluster, self.user)
 
     async def run(self) -> None:
         """Raises BlockedError, MemberError and KubeError."""
         try:
             await self._sync()
         except BlockedError as error:
-            if error.reason is Reason.CLUSTER_NOT_READY or not await self._sync_permissions():
+            if error.reason in _WAITING_FOR_CLUSTER or not await self._sync_permissions():
                 raise
             message = f"{self.spec.identity.user} keeps its old login until the KVUser is mended or deleted"
             raise BlockedError(error.reason, f"{message}: {error}") from error
@@ -76,7 +78,7 @@ class Sync:
                 "with another spec.secret.name"
             )
             raise BlockedError(Reason.SECRET_TAKEN, message)
-        live = await tools.kube.get(SECRETS, cluster.namespace, spec.secret_name)
+        live = await tools.kube.get(SECRETS, self.user["metadata"]["namespace"], spec.secret_name)
         if live is not None and not is_own(live, self.user):
             message = (
                 f"Secret {spec.secret_name} exists, and is not this KVUser's. Delete it, or create the "
@@ -111,16 +113,18 @@ class Sync:
 
     async def renew_certificate(self) -> None:
         """Keep the certificate valid while no member answers, so that it works as soon as one does."""
-        if self._is_moving:
+        # Until the KVUser has made its account, the name in the certificate may be somebody else's.
+        if self._is_moving or "clusterID" not in (self.user.get("status") or {}):
             return
-        live = await self.tools.kube.get(SECRETS, self.cluster.namespace, self.spec.secret_name)
+        live = await self.tools.kube.get(SECRETS, self.user["metadata"]["namespace"], self.spec.secret_name)
         before = values_of(live, self.spec)
         if live is not None and is_own(live, self.user) and before.keys() >= {"endpoints", "username"}:
             tls = await user_tls(self._sources, self.spec, before)
             await self._write({**before, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live)
 
     async def _write(self, values: dict[str, bytes], notes: Notes, live: Manifest | None) -> Manifest:
-        secret = user_secret(self.user, self.spec, values, notes, live, self.cluster.spec.common_metadata)
+        common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
+        secret = user_secret(self.user, self.spec, values, notes, live, common)
         if secret == live:
             return secret
         await self.tools.guard.confirm()
@@ -135,6 +139,11 @@ class Sync:
         if status.cluster_id != cluster.cluster_id:
             message = f"another cluster answers at the addresses of KVCluster {cluster.name}"
             raise BlockedError(Reason.CLUSTER_NOT_READY, message)
+        if cluster.grant is not None and not status.is_enabled:  # a certificate would open all keys
+            message = (
+                f"ask the owner of KVCluster {cluster.namespace}/{cluster.name} to set its spec.auth.managed"
+            )
+            raise BlockedError(Reason.AUTHENTICATION_OFF, message)
         return status
 
     async def _password(self, present: bytes | None) -> str | None:
@@ -213,6 +222,11 @@ class Sync:
 
     async def _change(self, accounts: AccountsApi, changes: list[AuthChange]) -> None:
         user = f"{self.cluster.namespace}/{self.spec.identity.user}"
+        quota = self.cluster.grant.quota if self.cluster.grant else None
+        adds_access = any(isinstance(change, GrantPermission) for change in changes)
+        if quota and adds_access and quota.prefix not in (await accounts.quotas()).rules:
+            message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
+            raise BlockedError(Reason.QUOTA_PENDING, message)
         if changes:
             await self.tools.guard.confirm()
         for change in changes:
@@ -232,11 +246,19 @@ class Sync:
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
         reason, message = Reason.ALL_GOOD, f"Secret {spec.secret_name} has the credentials of {user}"
+        if grant := self.cluster.grant:
+            message += f' (within "{grant.prefix}")'
         if tls_problem:
             reason, message = Reason.CERTIFICATE_MISSING, tls_problem
         elif not status.is_enabled:
             reason = Reason.AUTHENTICATION_OFF
             message += f", but KVCluster {self.cluster.name} lets anybody in. Set its spec.auth.managed"
+        elif grant and spec.exceeds_grant:
+            reason = Reason.NOT_ALLOWED
+            message = (
+                f'{user} gets no keys outside "{grant.prefix}". Keep spec.permissions within that prefix, or '
+                f"ask the owner of KVCluster {self.cluster.namespace}/{self.cluster.name} for another"
+            )
         elif problem := quota_problem(self.user, self.cluster):
             reason, message = problem
         elif notes.pending:
@@ -258,4 +280,5 @@ class Sync:
             message += (
                 f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
             )
+            message += f", with a grant for {grant.namespace}" if grant else ""
         await write_status(self.tools, self.user, reason, message, fields)

@@ -47,7 +47,7 @@ async def test_rules_follow_the_spec_and_restart_nobody(world: World) -> None:
     world.restart_operator()
     assert await limits(world) == {}
     assert pod_uids(world) == pods
-    assert "quota" not in str(world.status).lower()
+    assert "quota" not in str(world.status()).lower()
 
 
 async def test_a_rule_that_was_set_by_hand_stays(world: World) -> None:

@@ -27,6 +27,7 @@ def create(api_server: ApiServer, spec: dict[str, Any], name: str = "") -> tuple
         {"permissions": [{"prefix": "/shop/", "access": "ReadWrite"}, {"prefix": "", "access": "Read"}]},
         {"login": "Certificate", "secret": {"name": "etcd", "keys": {"authority": "etcd-client-ca.crt"}}},
         {"anonymousCertificate": True},
+        {"clusterRef": {"name": "demo", "namespace": "other"}},
         {"username": "Shop@example.org", "passwordSecretRef": {"name": "mine"}},
     ],
 )
@@ -34,9 +35,8 @@ def test_the_operator_can_read_what_is_accepted(api_server: ApiServer, spec: dic
     code, answer = create(api_server, spec)
     assert code == 201, answer["message"]
     assert answer["status"] == {"observedGeneration": -1}
-    name = answer["metadata"]["name"]
-    assert parse_user_spec(name, answer["spec"]) == parse_user_spec(
-        name, {**spec, "clusterRef": {"name": "demo"}}
+    assert parse_user_spec(answer) == parse_user_spec(
+        answer | {"spec": {"clusterRef": {"name": "demo"}, **spec}}
     )
 
 
@@ -47,7 +47,7 @@ def test_the_operator_can_read_what_is_accepted(api_server: ApiServer, spec: dic
         ("a" * 64, {}, "metadata.name"),
         ("", {"username": "root"}, "spec.username"),
         ("", {"username": "a:b"}, "spec.username"),
-        ("", {"clusterRef": {"name": "demo", "namespace": "other"}}, "spec.clusterRef.namespace"),
+        ("", {"clusterRef": {"name": "demo", "namespace": "a/b"}}, "spec.clusterRef.namespace"),
         ("", {"permissions": [{"access": "Read"}]}, "spec.permissions[0]"),
         ("", {"permissions": [{"key": "a", "access": "All"}]}, "spec.permissions[0].access"),
         ("", {"secret": {"keys": {"password": "username"}}}, "spec.secret.keys"),
@@ -68,7 +68,12 @@ def test_a_refusal_names_the_field(
 
 @pytest.mark.parametrize(
     "change",
-    [{"username": "a"}, {"login": "Certificate"}, {"secret": {"name": "c"}}],
+    [
+        {"username": "a"},
+        {"login": "Certificate"},
+        {"secret": {"name": "c"}},
+        {"clusterRef": {"namespace": "other"}},
+    ],
 )
 def test_names_cannot_be_changed(api_server: ApiServer, change: dict[str, Any]) -> None:
     path = f"{USERS}/{create(api_server, {})[1]['metadata']['name']}"

@@ -87,6 +87,11 @@ spec:
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.follow.auth
               message: "follow.auth needs auth.managed or auth.secretName: the cluster gets the source's users"
+            - rule: >-
+                !has(self.spec.grants) || size(self.spec.grants) == 0 || (has(self.spec.auth)
+                && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
+              fieldPath: .spec.grants
+              message: "grants need auth.managed or auth.secretName: without a login, everybody gets all keys"
             - rule: size(self.metadata.name) <= 40
               message: "metadata.name must be at most 40 characters: pod and DNS names are made from it"
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
@@ -715,8 +720,8 @@ spec:
                         x-kubernetes-validations:
                           - rule: self.matches('^[^*]*([*]/)*$')
                             message: prefix may have wildcards only at its end, as in /apps/*/
-                      maxKeys: {type: integer, format: int64, minimum: 1, description: The number of keys.}
-                      maxBytes:
+                      maxKeys: &max-keys {type: integer, format: int64, minimum: 1, description: The number of keys.}
+                      maxBytes: &max-bytes
                         description: The size of the keys and their current values, such as 500Mi.
                         maxLength: 32
                         anyOf: [{type: integer}, {type: string}]
@@ -726,7 +731,7 @@ spec:
                               isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
                               && quantity(string(self)).isLessThan(quantity('1Ei'))
                             message: maxBytes must be a quantity of at least one byte, such as 10Mi
-                      maxBytesPerSecond:
+                      maxBytesPerSecond: &max-rate
                         description: Writes above this rate are delayed.
                         maxLength: 32
                         anyOf: [{type: integer}, {type: string}]
@@ -1019,9 +1024,10 @@ spec:
                       type: array
                       maxItems: 64
                       description: >-
-                        Who may connect to the client port, 2379, as in the field from of a NetworkPolicy. The
-                        members, the operator and snapshot Jobs are always on the list. Others get in only if another
-                        policy allows it. By default, the namespace's own policies decide alone.
+                        Who may connect to the client port, 2379, as in the field from of a NetworkPolicy. This has an
+                        effect only if the network plugin enforces policies; by default, AKS, EKS and GKE Standard don't. The
+                        members, the operator, snapshot Jobs and the namespaces in grants are always on the list. Others
+                        get in only if another policy allows it. By default, the namespace's own policies decide alone.
                       items: &network-peer
                         type: object
                         x-kubernetes-validations:
@@ -1091,6 +1097,53 @@ spec:
                         Who may connect to the metrics port, 2381, in the same form as allowedClients. It needs
                         allowedClients. The default is then nobody.
                       items: *network-peer
+                grants:
+                  type: array
+                  maxItems: 128
+                  description: >-
+                    The other namespaces whose KVUsers may use this cluster. By default, there are none. A namespace
+                    gets the grant that names it, or else the first that selects it. A change restarts no member.
+                  x-kubernetes-validations:
+                    - rule: >-
+                        self.all(a, !has(a.__namespace__)
+                        || self.exists_one(b, has(b.__namespace__) && b.__namespace__ == a.__namespace__))
+                      message: a namespace can be named in only one grant
+                  items:
+                    type: object
+                    description: One grant. Set namespace or namespaceSelector.
+                    x-kubernetes-validations:
+                      - rule: has(self.__namespace__) != has(self.namespaceSelector)
+                        message: exactly one of namespace and namespaceSelector must be set
+                      - rule: "!has(self.namespaceSelector) || !has(self.prefix) || self.prefix.contains('{namespace}')"
+                        message: with namespaceSelector, prefix must contain {namespace}, or the namespaces would share their keys
+                    properties:
+                      namespace:
+                        type: string
+                        maxLength: 63
+                        pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
+                        description: Name of one namespace.
+                      namespaceSelector:
+                        type: object
+                        description: The namespaces with these labels; {} means all.
+                        properties: *selector
+                      prefix:
+                        type: string
+                        maxLength: 128
+                        description: >-
+                          The namespace's users get only keys that begin with this text. `{namespace}` stands for its
+                          name. The default is `/{namespace}/`.
+                        x-kubernetes-validations:
+                          - rule: self.endsWith('/')
+                            message: prefix must end with a slash, or /shop would include /shop2
+                          - rule: self.matches('^[A-Za-z0-9_./:@=+-]*([{]namespace[}][A-Za-z0-9_./:@=+-]*)?$')
+                            message: "prefix may have letters, digits, the characters _./:@=+- and one {namespace}"
+                      quota:
+                        type: object
+                        description: Limits for each namespace's prefix. What you leave out is not limited.
+                        properties:
+                          maxKeys: *max-keys
+                          maxBytes: *max-bytes
+                          maxBytesPerSecond: *max-rate
                 backup:
                   type: object
                   required: [target]
@@ -2220,6 +2273,17 @@ spec:
                       type: string
                       format: date-time
                       description: When these fields were updated.
+                tenants:
+                  type: object
+                  description: The namespaces that spec.grants names, and those that it selects and that have KVUsers.
+                  additionalProperties:
+                    type: object
+                    description: One namespace.
+                    properties:
+                      prefix: {type: string, description: The prefix of its grant.}
+                      watched: {type: boolean, description: "Whether the operator watches it, as its KVUsers need."}
+                      userCount: {type: integer, description: The number of its KVUsers for this cluster.}
+                      users: {type: array, items: {type: string}, description: The user names of the first ten.}
                 quotas:
                   type: object
                   description: Present while the operator manages quotas. See also the condition QuotasReady.
@@ -2241,13 +2305,21 @@ spec:
                   description: The spec.storage that the operator has last seen. Only a change of it replaces volumes.
                   properties:
                     size: {type: string, description: The size of each volume.}
+                    outgrownSizes:
+                      type: array
+                      items: {type: string}
+                      description: Former sizes that a volume had already outgrown. Going back to one shrinks nothing.
                     storageClassName: {type: string, description: "Their class, if the spec names one."}
                     edit:
                       type: object
                       description: Present until the volumes have followed the last change.
                       properties:
                         statefulSetUID: {type: string, description: The StatefulSet from before the change.}
-                        formerSize: {type: string, description: The largest size since the volumes were last as specified.}
+                        formerSize: {type: string, description: "If the size was edited: the largest since the volumes were last as specified."}
+                        storageClassName: {type: string, description: "If the class was edited: the one that the volumes must have."}
+                        method:
+                          type: string
+                          description: "How volumes are replaced: Spare, or without room for a spare member, Trial and then InPlace."
                 restore:
                   type: object
                   description: The last restore, or the one under way.

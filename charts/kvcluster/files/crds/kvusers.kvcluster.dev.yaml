@@ -70,29 +70,38 @@ spec:
                   type: object
                   required: [name]
                   description: >-
-                    The KVCluster. It must be in the same namespace. If you change it, the user and its Secret move
-                    there; to a standby, at its promotion.
+                    The KVCluster. If you change its name, the user and its Secret move there; to a standby, at its
+                    promotion.
                   x-kubernetes-validations:
-                    - rule: "!has(self.__namespace__)"
-                      message: "spec.clusterRef.namespace can't be set: a KVUser must be in its cluster's namespace"
+                    - rule: >-
+                        has(self.__namespace__) == has(oldSelf.__namespace__)
+                        && (!has(self.__namespace__) || self.__namespace__ == oldSelf.__namespace__)
+                      message: "spec.clusterRef.namespace can't be changed: delete the KVUser, and create it again"
                   properties:
                     name: {type: string, minLength: 1, maxLength: 40, description: Name of the KVCluster.}
                     namespace:
                       type: string
                       maxLength: 63
-                      description: Always refused, so that it can't be dropped without notice.
+                      pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
+                      description: >-
+                        Its namespace, if that is not the KVUser's. The KVCluster's spec.grants must then include the
+                        KVUser's namespace. You can't change this later.
                 username:
                   type: string
                   pattern: '^[A-Za-z0-9][A-Za-z0-9_.@-]*$'
                   maxLength: 64
-                  description: The user's name in the cluster. The default is the KVUser's name. You can't change this later.
+                  description: >-
+                    The user's name in the cluster. The default is the KVUser's name. Under a grant, `NAMESPACE/` is
+                    put in front; see status.username. You can't change this later.
                   x-kubernetes-validations:
                     - rule: self != 'root'
                       message: "spec.username can't be root: root belongs to the KVCluster"
                 permissions:
                   type: array
                   maxItems: 256
-                  description: The keys that the user may read or write. By default, there are none.
+                  description: >-
+                    The keys that the user may read or write. By default, there are none; under a grant, the default
+                    is to read and write its whole prefix.
                   items:
                     type: object
                     required: [access]

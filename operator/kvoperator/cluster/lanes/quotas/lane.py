@@ -1,21 +1,22 @@
 """The entry of this lane in the table: it lists the rules and the KVUsers, and changes rules."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kvoperator.base.kind import Tools
+from kvoperator.base.tenants import grants_of, namespaces_asking, users_of
 from kvoperator.base.user_home import home_of
+from kvoperator.clients.cache import Cache
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import USERS, KubeReader
 from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
 from kvoperator.cluster.lanes.quotas import plan
 from kvoperator.cluster.lanes.table import Lane
-from kvoperator.cluster.metadata import is_deleted
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeConflictError, MemberError
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.follow import awaits_fill, is_following
+from kvoperator.model.grants import Grant
 from kvoperator.model.quotas import QuotaCheck, UserQuotas, read_user_quotas
 
 __all__ = ["LANE"]
@@ -31,10 +32,12 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         tools.known_quotas.pop(key, None)  # the members may come back with other data
         return Proposal()
-    users = await _users(tools.cache, *key)
+    asking = namespaces_asking(tools.cache, spec.grants, observed.namespace)
+    grants = await grants_of(tools.cache, spec.grants, asking)
+    users = await _users(tools.cache, *key, grants)
     check = tools.known_quotas.setdefault(key, QuotaCheck())
     is_standby = is_following(spec.follow, observed.status)
-    basis = spec.quotas, users, observed.status.cluster_id, is_standby
+    basis = spec.quotas, grants, users, observed.status.cluster_id, is_standby
     is_used = spec.quotas or users or is_standby or "quotas" in observed.status.sections
     if check.basis != basis or abs(context.now_s - check.time_s) >= (_LOOK_S if is_used else _IDLE_LOOK_S):
         try:
@@ -43,19 +46,24 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
         except MemberError as error:
             return plan.plan_unchecked(context, users, str(error))
         check.basis, check.time_s, check.may_change = basis, context.now_s, True
-    proposal = plan.plan_quotas(context, users, check)
+    # A grant's rule stays while the grant does, so a tenant can't lift it by deleting its KVUsers.
+    limited = {rule.tenant for rule in check.stored.rules.values()} - {"", observed.namespace}
+    lasting = await grants_of(tools.cache, spec.grants, asking | limited)
+    granted = [grant.quota for grant in lasting.values() if grant.quota]
+    proposal = plan.plan_quotas(context, granted, users, check)
     if check.may_change and not proposal.changes:
         check.failure = ""
     return proposal
 
 
-async def _users(kube: KubeReader, namespace: str, cluster: str) -> list[UserQuotas]:
+async def _users(cache: Cache, namespace: str, cluster: str, grants: Mapping[str, Grant]) -> list[UserQuotas]:
     found = []
-    for user in await kube.list(USERS, namespace):
-        if (user.get("spec") or {}).get("quotas") and not is_deleted(user):
+    for user in await users_of(cache, cache, namespace, grants):
+        grant = grants.get(user["metadata"]["namespace"])
+        if (user.get("spec") or {}).get("quotas") or (grant and grant.quota):
             named = user["spec"]["clusterRef"]["name"]
-            if cluster in (named, await home_of(kube, user, named)):
-                found.append(read_user_quotas(user))
+            if cluster in (named, await home_of(cache, user, named)):
+                found.append(read_user_quotas(user, grant.prefix if grant else ""))
     return sorted(found, key=lambda one: one.name)
 
 

@@ -30,9 +30,11 @@ class ChangeQuotas:
     """Prefixes with their new rules. None deletes a rule."""
 
 
-def plan_quotas(context: Context, users: Sequence[UserQuotas], check: QuotaCheck) -> Proposal[ChangeQuotas]:
-    stored = check.stored.rules
-    wanted = Wanted(stored, context.spec.quotas, users)
+def plan_quotas(
+    context: Context, granted: Sequence[QuotaRule], users: Sequence[UserQuotas], check: QuotaCheck
+) -> Proposal[ChangeQuotas]:
+    stored, own = check.stored.rules, (*context.spec.quotas, *granted)
+    wanted = Wanted(stored, own, users)
     # In this order, a child that has a rule of its own never falls under a wildcard for a moment.
     new = sorted(set(wanted.rules.values()) - set(stored.values()), key=lambda one: (one.depth, one.prefix))
     old = sorted(
@@ -43,16 +45,18 @@ def plan_quotas(context: Context, users: Sequence[UserQuotas], check: QuotaCheck
             f"the promotion removes the quotas for {_names(old)}. Add them to this cluster or its KVUsers"
         )
         return _shown(context, (Reason.QUOTA_NOT_IN_SPEC, message) if old else None)
-    if not (context.spec.quotas or users or old):
+    if not (own or users or old):
         return _shown(context, None)
 
-    def verdict(owner: str) -> _Verdict:
-        # The KVCluster also answers for the rules of deleted KVUsers.
-        due = [one for one in new if one.owner == owner]
+    def verdict(owner: str, granted_prefix: str = "") -> _Verdict:
+        # The KVCluster also answers for the rules of grants and of deleted KVUsers.
+        due = [rule for rule in new if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)]
         due += (one for one in old if owner in (one.owner, CLUSTER_OWNER))
-        return _verdict(owner, due, wanted, check)
+        return _verdict(owner, granted_prefix, due, wanted, check)
 
-    proposal = _shown(context, verdict(CLUSTER_OWNER), [(one, verdict(one.owner)) for one in users])
+    proposal = _shown(
+        context, verdict(CLUSTER_OWNER), [(one, verdict(one.owner, one.granted)) for one in users]
+    )
     if not (new or old) or not check.may_change:
         return proposal
     steps = (*((one.prefix, one) for one in new), *((one.prefix, None) for one in old))
@@ -75,7 +79,9 @@ def plan_unchecked(context: Context, users: Sequence[UserQuotas], error: str) ->
     return Proposal(conditions=shown.conditions)
 
 
-def _verdict(owner: str, due: Sequence[QuotaRule], wanted: Wanted, check: QuotaCheck) -> _Verdict:
+def _verdict(
+    owner: str, granted_prefix: str, due: Sequence[QuotaRule], wanted: Wanted, check: QuotaCheck
+) -> _Verdict:
     if due and check.failure:
         return Reason.QUOTA_NOT_SET, f"the operator can't change the quotas: {check.failure}"
     if due:
@@ -83,11 +89,14 @@ def _verdict(owner: str, due: Sequence[QuotaRule], wanted: Wanted, check: QuotaC
     if owner in wanted.problems:
         return Reason.QUOTA_NOT_SET, wanted.problems[owner]
     rules = (wanted.rules[prefix] for prefix in sorted(check.stored.full) if prefix in wanted.rules)
-    if full := [one for one in rules if one.owner == owner]:
+    if full := [
+        rule for rule in rules if rule.owner == owner or (rule.tenant and rule.prefix == granted_prefix)
+    ]:
         # Not the child's name: that is data, which a reader of the status may have no right to see.
+        tool = "kvctl" if granted_prefix else "kubectl kv"
         return (
             Reason.PREFIX_FULL,
-            f"the quota for {_names(full)} is used up, or nearly. See kubectl kv quota usage",
+            f"the quota for {_names(full)} is used up, or nearly. See {tool} quota usage",
         )
     return Reason.QUOTAS_SET, "the members have the rules of spec.quotas"
 

@@ -1,10 +1,10 @@
-"""Decides which rule a prefix gets: that of a person, else the KVCluster's, else a KVUser's."""
+"""Decides which rule a prefix gets: that of a person, else the KVCluster's, a grant's or a KVUser's."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.model.quotas import QuotaRule, UserQuotas
+from kvoperator.model.quotas import CLUSTER_OWNER, QuotaRule, UserQuotas
 
 __all__ = ["Wanted"]
 
@@ -21,7 +21,10 @@ class Wanted:
         self.rules = {prefix: rule for prefix, rule in stored.items() if not rule.is_managed}
         self.problems: dict[str, str] = {}
         for rule in own:
-            self._add(rule)
+            holder = self.rules.get(rule.prefix)
+            # Several namespaces may be granted the same prefix, with the same limits.
+            if not (holder and holder.tenant and replace(holder, owner=rule.owner) == rule):
+                self._add(rule)
         asked = [rule for user in users for rule in self._permitted(user, stored)]
         held = {(rule.prefix, rule.owner) for rule in stored.values()}
         # Of two KVUsers, the one that has the rule keeps it.
@@ -39,9 +42,9 @@ class Wanted:
             self.problems[user.owner] = user.error
             rules = tuple(rule for rule in stored.values() if rule.owner == user.owner)
         for rule in rules:
-            if not rule.base.startswith(user.writable):
+            if not user.may_limit(rule):
                 self._note(rule, "is not set: it must be within a prefix that the user may write")
-        return [rule for rule in rules if rule.base.startswith(user.writable)]
+        return [rule for rule in rules if user.may_limit(rule)]
 
     def _has_room(self, rule: QuotaRule) -> bool:
         if len(self.rules) >= _MAX_RULES:
@@ -70,4 +73,6 @@ class Wanted:
                 self._note(asked, f'is lowered to {bound}, the limit of the rule "{parent.prefix}"')
 
     def _note(self, rule: QuotaRule, problem: str) -> None:
-        self.problems.setdefault(rule.owner, f'the quota for "{rule.prefix}" {problem}')
+        self.problems.setdefault(
+            CLUSTER_OWNER if rule.tenant else rule.owner, f'the quota for "{rule.prefix}" {problem}'
+        )

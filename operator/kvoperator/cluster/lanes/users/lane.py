@@ -1,33 +1,54 @@
 """The entry of this lane in the table: it lists the roles and the KVUsers, and removes or admits accounts."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import Final
 
 from kvoperator.base.kind import Tools
+from kvoperator.base.tenants import grants_of, namespaces_asking, users_of
 from kvoperator.base.user_home import home_of
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import USERS, KubeReader
+from kvoperator.clients.kube import KubeReader
 from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.lanes.users import plan
-from kvoperator.cluster.metadata import is_deleted
+from kvoperator.cluster.lanes.users.tenants import tenants_section
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeConflictError, MemberError
+from kvoperator.model import auth
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.follow import awaits_fill
+from kvoperator.model.grants import Grant
 from kvoperator.model.reading import SpecError
 from kvoperator.model.users import Identity, identity_of
 
 __all__ = ["LANE"]
 
+_TENANTS_POLL_S: Final = 10.0
+"""Changes in other namespaces start no pass, but a withdrawn label must take effect within 30 s."""
+
 
 async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
+    spec, observed, cache = context.spec, context.observed, tools.cache
+    grants = await grants_of(cache, spec.grants, namespaces_asking(cache, spec.grants, observed.namespace))
+    kvusers = await _kvusers(context, tools, cache, grants)
+    proposal = await _compare(context, tools, kvusers, grants)
+    own = [kvuser for kvuser in kvusers if kvuser.cluster == observed.name]
+    return replace(
+        proposal,
+        sections={"tenants": tenants_section(grants, own, set(filter(cache.watches, grants)))},
+        requeue_after_s=min(proposal.requeue_after_s, _TENANTS_POLL_S if spec.grants else inf),
+    )
+
+
+async def _compare(
+    context: Context, tools: Tools, kvusers: set[Identity], grants: Mapping[str, Grant]
+) -> Proposal[plan.Action]:
     spec, observed = context.spec, context.observed
     key = observed.namespace, observed.name
-    kvusers = await _kvusers(tools.cache, observed.namespace)
     has_kvusers = any(one.cluster == observed.name for one in kvusers)
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         # The members may come back with other data, in which the same revision has other roles.
@@ -35,29 +56,31 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
         return plan.plan_absent(context, has_kvusers=has_kvusers)
     if not (has_kvusers or key in tools.known_roles or spec.auth_secret or spec.has_tls):
         # The members have let the operator in without a login, so accounts mean nothing.
-        return plan.plan_users(context, (), kvusers)
+        return plan.plan_users(context, {}, kvusers, grants)
     try:
         roles = await _roles(context, tools)
     except MemberError as error:
         return plan.plan_unchecked(context, str(error))
     if plan.is_waking(context, roles):
-        kvusers = await _kvusers(tools.cache, observed.namespace, skips_new=True)
-    return plan.plan_users(context, roles, kvusers)
+        kvusers = await _kvusers(context, tools, tools.cache, grants, skips_new=True)
+    return plan.plan_users(context, roles, kvusers, grants)
 
 
-async def _kvusers(kube: KubeReader, namespace: str, *, skips_new: bool = False) -> set[Identity]:
+async def _kvusers(
+    context: Context, tools: Tools, kube: KubeReader, tenants: Iterable[str], *, skips_new: bool = False
+) -> set[Identity]:
     """A new KVUser has made no account yet. One with its name has the password of a deleted KVUser."""
     found = set()
-    for user in await kube.list(USERS, namespace):
+    for user in await users_of(tools.cache, kube, context.observed.namespace, tenants):
         is_new = "clusterID" not in (user.get("status") or {})
-        if not (is_deleted(user) or (is_new and skips_new)):
+        if not (is_new and skips_new):
             with suppress(SpecError):  # its user name can't change, so it has never had an account
-                named = identity_of(user["metadata"]["name"], user.get("spec") or {})
+                named = identity_of(user)
                 found |= {named, replace(named, cluster=await home_of(kube, user, named.cluster))}
     return found
 
 
-async def _roles(context: Context, tools: Tools) -> frozenset[str]:
+async def _roles(context: Context, tools: Tools) -> plan.Roles:
     key = context.observed.namespace, context.observed.name
     if known := tools.known_roles.get(key):
         with suppress(MemberError):
@@ -65,36 +88,69 @@ async def _roles(context: Context, tools: Tools) -> frozenset[str]:
                 if await accounts.status() == known[0]:
                     return known[1]
     async with await cluster_accounts(context, tools) as accounts:
-        known = tools.known_roles[key] = await accounts.status(), await accounts.roles()
-    return known[1]
+        status = await accounts.status()
+        roles: dict[str, auth.Permissions] = {role: {} for role in await accounts.roles()}
+        for account in plan.accounts_among(context, roles):
+            if account.tenant:
+                roles[account.role] = await accounts.permissions_of(account.role) or {}
+    tools.known_roles[key] = status, roles
+    return roles
 
 
 async def _act(action: plan.Action, context: Context, tools: Tools) -> Sequence[Event]:
-    is_waking = plan.is_waking(context, await _roles(context, tools))
-    kvusers = await _kvusers(tools.kube, context.observed.namespace, skips_new=is_waking)
+    tenants = {account.tenant for account in action.accounts} - {"", context.observed.namespace}
+    roles, grants = await _roles(context, tools), await grants_of(tools.kube, context.spec.grants, tenants)
+    if isinstance(action, plan.ConfineRoles):
+        return await _confine(roles, grants, context, tools)
+    kvusers = await _kvusers(context, tools, tools.kube, grants, skips_new=plan.is_waking(context, roles))
     if isinstance(action, plan.RemoveAccounts):
         return await _remove(action, kvusers, context, tools)
-    if not kvusers.issuperset(action.accounts):
-        raise KubeConflictError("a KVUser has just been deleted", code=409)
+    if not kvusers.issuperset(action.accounts) or plan.beyond_grants(context, roles, grants):
+        raise KubeConflictError("a KVUser or a grant has just been withdrawn", code=409)
     async with await cluster_accounts(context, tools) as accounts:
         for change in action.changes:
             await accounts.change(change)
     return ()
 
 
+async def _confine(
+    roles: plan.Roles, grants: Mapping[str, Grant], context: Context, tools: Tools
+) -> Sequence[Event]:
+    exceeding = plan.beyond_grants(context, roles, grants)
+    if not exceeding:
+        raise KubeConflictError("the tenants' permissions have just changed", code=409)
+    kept = {account.role: grants[account.tenant].confine(roles[account.role]) for account in exceeding}
+    # Grant first, so that the remaining keys are never refused. A fenced cluster only accepts the revoking.
+    with suppress(MemberError):
+        async with await cluster_accounts(context, tools) as accounts:
+            for role, permissions in kept.items():
+                for keys, access in sorted(permissions.items() - roles[role].items()):
+                    await accounts.change(auth.GrantPermission(role, keys, access))
+    async with await cluster_accounts(context, tools) as accounts:
+        for role, permissions in kept.items():
+            for keys in sorted(roles[role].keys() - permissions.keys()):
+                await accounts.change(auth.RevokePermission(role, keys))
+    return ()
+
+
 async def _remove(
     action: plan.RemoveAccounts, kvusers: set[Identity], context: Context, tools: Tools
 ) -> Sequence[Event]:
-    if kvusers.intersection(action.accounts):
+    orphans = [account for account in action.accounts if account not in kvusers]
+    if not orphans:
         raise KubeConflictError("a KVUser has just been created", code=409)
     async with await cluster_accounts(context, tools) as accounts:
-        for one in action.accounts:
+        for one in orphans:
             users = {name: await accounts.roles_of(name) for name in (one.user, one.stand_in)}
             for change in plan.plan_removal(one.role, users):
                 await accounts.change(change)
     return [
-        Event(reason="UserRemoved", message=f"{one.user} has lost the access of {one.role}: it has no KVUser")
-        for one in action.accounts
+        Event(
+            reason="UserRemoved",
+            message=f"{one.user} has lost the access of {one.role}: it has no KVUser"
+            + (" or no grant" if one.tenant else ""),
+        )
+        for one in orphans
     ]
 
 

@@ -15,6 +15,7 @@ from kvoperator.cluster.plan.facts.access import awaited_roles, awaits_users, is
 from kvoperator.model import auth
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import is_following
+from kvoperator.model.grants import Grant
 from kvoperator.model.observed import ChildKind
 from kvoperator.model.status import from_timestamp
 from kvoperator.model.users import AWAITED_ROLE_PREFIX, Identity, identity_of_role
@@ -22,7 +23,11 @@ from kvoperator.model.users import AWAITED_ROLE_PREFIX, Identity, identity_of_ro
 __all__ = [
     "Action",
     "AdmitUsers",
+    "ConfineRoles",
     "RemoveAccounts",
+    "Roles",
+    "accounts_among",
+    "beyond_grants",
     "is_waking",
     "plan_absent",
     "plan_removal",
@@ -51,7 +56,28 @@ class AdmitUsers:
     changes: tuple[auth.AuthChange, ...]
 
 
-Action = RemoveAccounts | AdmitUsers
+@dataclass(frozen=True, slots=True)
+class ConfineRoles:
+    """Take from tenants what their grants don't cover. A tenant could block its KVUser's own passes."""
+
+    accounts: tuple[Identity, ...]
+
+
+Action = RemoveAccounts | ConfineRoles | AdmitUsers
+Roles = Mapping[str, auth.Permissions]
+"""All roles of a cluster. Only those of tenants have their permissions here."""
+
+
+def accounts_among(context: Context, roles: Iterable[str]) -> tuple[Identity, ...]:
+    return tuple(found for role in sorted(roles) if (found := identity_of_role(context.observed.name, role)))
+
+
+def beyond_grants(context: Context, roles: Roles, grants: Mapping[str, Grant]) -> tuple[Identity, ...]:
+    return tuple(
+        account
+        for account in accounts_among(context, roles)
+        if (grant := grants.get(account.tenant)) and grant.confine(roles[account.role]) != roles[account.role]
+    )
 
 
 def is_waking(context: Context, roles: Collection[str]) -> bool:
@@ -73,13 +99,16 @@ def plan_absent(context: Context, *, has_kvusers: bool) -> Proposal[Action]:
     return Proposal(conditions=_conditions(context, Reason.PENDING, message))
 
 
-def plan_users(context: Context, roles: Collection[str], kvusers: Collection[Identity]) -> Proposal[Action]:
-    """``kvusers`` are all those of the namespace."""
-    observed = context.observed
-    accounts = [found for role in sorted(roles) if (found := identity_of_role(observed.name, role))]
+def plan_users(
+    context: Context, roles: Roles, kvusers: Collection[Identity], grants: Mapping[str, Grant]
+) -> Proposal[Action]:
+    """``kvusers`` are those of the namespace and of this cluster's tenants, for any cluster there."""
+    observed, accounts = context.observed, accounts_among(context, roles)
     orphans = tuple(one for one in accounts if one not in kvusers)
     if is_following(context.spec.follow, observed.status):
         return Proposal(conditions=_of_standby(context, orphans, kvusers) if accounts else ())
+    if exceeding := beyond_grants(context, roles, grants):
+        return _confine(context, exceeding)
     moved = {replace(one, cluster=observed.name) for one in kvusers}.intersection(orphans)
     left_s = _time_to_move_s(context)
     if due := tuple(one for one in orphans if one not in moved or left_s <= 0):
@@ -91,7 +120,7 @@ def plan_users(context: Context, roles: Collection[str], kvusers: Collection[Ide
         )
     has_users = context.spec.auth_secret or any(one.cluster == observed.name for one in kvusers)
     return Proposal(
-        changes=_admit(context, roles, tuple(accounts)) if has_users else (),
+        changes=_admit(context, roles, accounts) if has_users else (),
         conditions=_conditions(context, Reason.USERS_MATCH, _ALL_MATCH) if accounts else (),
         requeue_after_s=_OPEN_S if awaits_users(observed) else inf,
     )
@@ -162,13 +191,29 @@ def _remove(context: Context, orphans: tuple[Identity, ...], *, has_moved: bool)
         # A cluster that wakes or is restored becomes Ready only afterwards.
         is_routine=before.holds(ConditionType.READY),
     )
-    has_matched = before.holds(ConditionType.USERS_MATCH)
-    # Deleting a KVUser is ordinary, so warn only if the next pass still finds its user. Without a login in
-    # the spec, the condition must stay: it tells `plan_absent` that there are accounts.
+    message = f"these users have no KVUser or no grant, and are not removed yet: {_names(orphans)}"
+    return _withdraw(context, change, Reason.USERS_WITHOUT_KVUSER, message)
+
+
+def _confine(context: Context, accounts: tuple[Identity, ...]) -> Proposal[Action]:
+    change: Change[Action] = Change(
+        action=ConfineRoles(accounts),
+        subject="permissions",
+        description=f"confining the users {_names(accounts)} to their grants",
+        needs_second_look=False,
+        is_routine=context.observed.status.holds(ConditionType.READY),
+    )
+    message = f"these users still have more than their grants: {_names(accounts)}"
+    return _withdraw(context, change, Reason.USERS_NOT_CHECKED, message)
+
+
+def _withdraw(context: Context, change: Change[Action], reason: Reason, message: str) -> Proposal[Action]:
+    has_matched = context.observed.status.holds(ConditionType.USERS_MATCH)
+    # Withdrawing access is ordinary, so warn only if the next pass still finds it. Without a login in the
+    # spec, the condition must stay: it tells `plan_absent` that there are accounts.
     if has_matched and change.is_routine and context.spec.auth_secret:
         return Proposal(changes=(change,), requeue_after_s=_RETRY_S)
-    message = f"these users have no KVUser, and are not removed yet: {_names(orphans)}"
-    return Proposal(changes=(change,), conditions=_conditions(context, Reason.USERS_WITHOUT_KVUSER, message))
+    return Proposal(changes=(change,), conditions=_conditions(context, reason, message))
 
 
 def _names(accounts: Iterable[Identity]) -> str:

@@ -71,7 +71,8 @@ def wanted_policy(spec: ClusterSpec, observed: Observed) -> Manifest | None:
     is_wide = has_readers(spec, observed)
     if spec.allow_list is not None:
         outside = ({"ipBlock": {"cidr": one}} for one in spec.service.source_ranges)
-        allowed = replace(spec.allow_list, clients=(*spec.allow_list.clients, *outside))
+        tenants = ({"namespaceSelector": grant.selector} for grant in spec.grants)
+        allowed = replace(spec.allow_list, clients=(*spec.allow_list.clients, *outside, *tenants))
         return marked(allow_list_policy(*owner, allowed, observed.operator_namespace, has_readers=is_wide))
     if _keeps_open_policy(spec, observed):
         return network_policy(*owner, has_readers=is_wide)

@@ -1,0 +1,58 @@
+"""Finds the grants and KVUsers of a cluster's tenants.
+
+A namespace that the operator may not read has neither labels nor KVUsers. With `watchNamespaces`, that is how
+a deleted namespace looks, because the operator's Role went with it.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from http import HTTPStatus
+
+from kvoperator.clients.cache import Cache
+from kvoperator.clients.kube import NAMESPACES, USERS, KubeReader, Manifest
+from kvoperator.errors import KubeRefusedError
+from kvoperator.model.grants import Grant, find_grant
+from kvoperator.model.users import cluster_namespace
+
+__all__ = ["grant_of", "grants_of", "namespaces_asking", "users_of"]
+
+
+@contextmanager
+def _unless_forbidden() -> Iterator[None]:
+    try:
+        yield
+    except KubeRefusedError as error:
+        if error.code != HTTPStatus.FORBIDDEN:
+            raise
+
+
+async def grant_of(kube: KubeReader, grants: Sequence[Grant], namespace: str) -> Grant | None:
+    named = find_grant(grants, namespace, None)
+    if named is None and any(grant.namespace is None for grant in grants):
+        with _unless_forbidden():
+            if live := await kube.get(NAMESPACES, "", namespace):
+                return find_grant(grants, namespace, live["metadata"].get("labels") or {})
+    return named
+
+
+async def grants_of(kube: KubeReader, grants: Sequence[Grant], namespaces: Iterable[str]) -> dict[str, Grant]:
+    """The grant of each of these namespaces that has one."""
+    return {name: grant for name in sorted(namespaces) if (grant := await grant_of(kube, grants, name))}
+
+
+def namespaces_asking(cache: Cache, grants: Sequence[Grant], home: str) -> set[str]:
+    """The other namespaces that the grants name, or whose KVUsers ask for a cluster in ``home``."""
+    users = cache.everywhere(USERS) if grants else ()
+    asking = {user["metadata"]["namespace"] for user in users if cluster_namespace(user) == home}
+    return asking.union(grant.namespace for grant in grants if grant.namespace) - {home}
+
+
+async def users_of(cache: Cache, kube: KubeReader, home: str, tenants: Iterable[str]) -> list[Manifest]:
+    """The KVUsers for clusters in namespace ``home``, from there and from ``tenants``."""
+    users = await kube.list(USERS, home)
+    for namespace in filter(cache.watches, tenants):
+        if kube is not cache or not cache.is_refused(USERS, namespace):
+            with _unless_forbidden():
+                users += await kube.list(USERS, namespace)
+    live = (user for user in users if "deletionTimestamp" not in user["metadata"])
+    return [user for user in live if cluster_namespace(user) == home]

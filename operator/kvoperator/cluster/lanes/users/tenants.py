@@ -1,0 +1,27 @@
+"""`status.tenants`, from which the owner learns who uses the cluster without a right in their namespaces."""
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from kvoperator.model.grants import Grant
+from kvoperator.model.users import Identity
+
+__all__ = ["tenants_section"]
+
+_MAX_NAMED_USERS: Final = 10
+"""A tenant must not be able to fill the status."""
+
+
+def tenants_section(
+    grants: Mapping[str, Grant], kvusers: Collection[Identity], watched: Collection[str]
+) -> dict[str, Any] | None:
+    section = {}
+    for namespace, grant in grants.items():
+        users = sorted(kvuser.user for kvuser in kvusers if kvuser.tenant == namespace)
+        section[namespace] = {
+            "prefix": grant.prefix,
+            "watched": namespace in watched,
+            "userCount": len(users),
+            "users": users[:_MAX_NAMED_USERS],
+        }
+    return section or None

@@ -1,0 +1,85 @@
+"""`KVCluster.spec.grants`: the other namespaces that may use a cluster, which are its tenants."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from kvoperator.model.auth import Access, Permissions, add_permission, range_of_prefix, read_login_secret
+from kvoperator.model.network import as_stored, selects
+from kvoperator.model.quotas import GRANT_OWNER, QuotaRule, read_limits
+from kvoperator.model.reading import Reader, SpecError
+
+__all__ = ["Grant", "find_grant", "read_grants"]
+
+_PLACEHOLDER: Final = "{namespace}"
+_PREFIX: Final = re.compile(r"[\w./:@=+-]*(\{namespace\}[\w./:@=+-]*)?/", re.ASCII)
+_MAX_PREFIX_LENGTH: Final = 128
+"""With a namespace's name in it, the prefix must still fit into a quota's rule."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grant:
+    namespace: str | None
+    """None for a grant by label, until `find_grant` has applied it to one namespace."""
+    selector: Mapping[str, Any]
+    prefix: str
+    quota: QuotaRule | None
+
+    def confine(self, permissions: Permissions) -> Permissions:
+        """The part of ``permissions`` that lies within the prefix."""
+        low, high = range_of_prefix(self.prefix)
+        confined: dict[tuple[bytes, bytes], Access] = {}
+        for (start, end), access in permissions.items():
+            if end:
+                keys = max(start, low), high if end == b"\0" else min(end, high)
+                if keys[0] < keys[1]:
+                    add_permission(confined, keys, access)
+            elif low <= start < high:
+                confined[start, end] = access
+        return confined
+
+
+def find_grant(grants: Sequence[Grant], namespace: str, labels: Mapping[str, str] | None) -> Grant | None:
+    """The grant that names the namespace, or else the first that selects its ``labels``, if it has any."""
+    found = [grant for grant in grants if grant.namespace == namespace]
+    if labels is not None:
+        found += (grant for grant in grants if grant.namespace is None and selects(grant.selector, labels))
+    if not found:
+        return None
+    grant = found[0]
+    prefix = grant.prefix.replace(_PLACEHOLDER, namespace)
+    quota = grant.quota and replace(grant.quota, prefix=prefix, owner=GRANT_OWNER + namespace)
+    return replace(grant, namespace=namespace, prefix=prefix, quota=quota)
+
+
+def read_grants(spec: Reader) -> tuple[Grant, ...]:
+    grants: list[Grant] = []
+    for entry in spec.sections("grants"):
+        grant = _read_grant(entry)
+        if grant.namespace and any(other.namespace == grant.namespace for other in grants):
+            raise SpecError(entry.path("namespace"), grant.namespace, "in only one grant")
+        grants.append(grant)
+    if grants and read_login_secret(spec.section("auth"), "") is None:
+        raise SpecError("spec.auth", None, "set if grants is: without a login, everybody gets all keys")
+    return tuple(grants)
+
+
+def _read_grant(entry: Reader) -> Grant:
+    namespace, selector = entry.text("namespace"), as_stored(entry.value("namespaceSelector"))
+    if namespace and selector is None:
+        selector = {"matchLabels": {"kubernetes.io/metadata.name": namespace}}
+    elif namespace or not isinstance(selector, Mapping):
+        raise SpecError(entry.path(""), None, "set to exactly one of namespace and namespaceSelector")
+    prefix = entry.text("prefix") or f"/{_PLACEHOLDER}/"
+    if not _PREFIX.fullmatch(prefix) or len(prefix) > _MAX_PREFIX_LENGTH:
+        bound = f"at most {_MAX_PREFIX_LENGTH} letters, digits and the characters _./:@=+-, and end with /"
+        raise SpecError(entry.path("prefix"), prefix, bound)
+    if namespace is None and _PLACEHOLDER not in prefix:
+        raise SpecError(entry.path("prefix"), prefix, f"different for each namespace: add {_PLACEHOLDER}")
+    limits = entry.section("quota")
+    quota = QuotaRule(prefix, "", *read_limits(limits))
+    limits.refuse_others()
+    entry.refuse_others()
+    has_limits = quota != QuotaRule(prefix)
+    return Grant(namespace=namespace, selector=selector, prefix=prefix, quota=quota if has_limits else None)
