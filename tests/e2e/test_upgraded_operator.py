@@ -52,6 +52,9 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             (pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods
         ]
 
+    def user_and_secret() -> list[object]:
+        return [kubernetes.get(kind, "shop") for kind in ("kvuser", "secret")]
+
     def wait_for_all() -> None:
         main.wait_settled(3, 300)
         standby.wait_settled(1, 180)
@@ -73,7 +76,7 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
         standby, application = create_standby(main), Application(kubernetes, released.node_image)
         wait_for_all()
         application.start()
-        before, secret = processes(), kubernetes.get("secret", "shop")["data"]
+        before, user = processes(), user_and_secret()
         with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
             upgrade(release, only_here)
             # The released operator never sees this generation, so only the new one can report it as settled.
@@ -82,7 +85,7 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             wait_for_all()
             found = application.check(notes)
         assert processes() == before
-        assert (found["failed"], kubernetes.get("secret", "shop")["data"]) == (0, secret)
+        assert (found["failed"], user_and_secret()) == (0, user)
 
 
 @pytest.mark.timeout(2400)

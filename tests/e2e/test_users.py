@@ -130,9 +130,34 @@ def test_a_drifted_password_is_reset_and_shown(workload: Kubernetes):
     assert "etcd-client.key" in secret(workload, "etcd-client-tls")
 
 
+def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environment, timeline: Timeline):
+    team = Kubernetes(namespace="billing")
+    team.kubectl("delete", "namespace", team.namespace, "--ignore-not-found", timeout_s=200)
+    team.kubectl("create", "namespace", team.namespace)
+    team.kubectl("create", "rolebinding", "team", "--clusterrole=edit", "--user=team")
+    with timeline.step("a grant, a KVUser in another namespace, and a pod's first write"):
+        workload.apply(yaml.safe_load(guide("yaml")[3]))
+        user = guide("yaml")[4].replace("databases", workload.namespace)
+        eventually("the team may apply", lambda: team.kubectl("--as=team", "apply", "-f-", stdin=user), 60)
+        team.kubectl("wait", "kvuser/web", "--for=condition=Ready", "--timeout=120s", timeout_s=130)
+        program = APPLICATION.replace("/shop/", "/billing/")
+        application = pod("shop", environment.node_image, ["python", "-c", program])
+        del application["spec"]["containers"][0]["envFrom"]
+        application["spec"]["volumes"][0]["secret"]["secretName"] = "web"
+        team.apply(application)
+        eventually("the application has written", lambda: progress(team), 120)
+    with pytest.raises(CommandFailedError, match="permission denied"):
+        team.execute("shop", "kvctl", "get", "/shop/count")
+    workload.patch("kvcluster", "store", {"spec": {"grants": None}})
+    eventually("the application is refused", lambda: progress(team)["failed"], 60)
+    team.kubectl("delete", "namespace", team.namespace, "--wait=false")
+
+
 def test_deletion_takes_the_secret_along(workload: Kubernetes):
     workload.kubectl("delete", "pod", "shop", "shop-etcdctl")
     workload.kubectl("delete", "kvuser", "shop", "apiserver", "--timeout=50s")
     eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
-    eventually("the user is gone", lambda: "UserRemoved" in workload.kubectl("get", "events"), 60)
+    eventually(
+        "the user is gone", lambda: "shop has lost the access" in workload.kubectl("get", "events"), 60
+    )
     workload.kubectl("delete", "kvcluster", "store", "--wait=false")

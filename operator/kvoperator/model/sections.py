@@ -10,6 +10,7 @@ __all__ = [
     "RestoreStatus",
     "Sections",
     "StorageStatus",
+    "TenantsStatus",
 ]
 
 
@@ -51,7 +52,12 @@ class StorageStatus(TypedDict, total=False):
 
     size: str
     storageClassName: str
+    outgrownSizes: list[str]
     edit: dict[str, str]
+
+
+class TenantsStatus(TypedDict, total=False):
+    """Its keys are namespaces. Only `kubectl kv` reads it."""
 
 
 class Sections(TypedDict, total=False):
@@ -61,4 +67,4 @@ class Sections(TypedDict, total=False):
     readers: ReadersStatus
     restore: RestoreStatus
     storage: StorageStatus
-    tenants: dict[str, Any]
+    tenants: TenantsStatus

@@ -71,6 +71,18 @@ def problems(live: Json, users: tuple[Json, ...] = (), snapshots: tuple[Json, ..
     return problems_of(Cluster(Kubectl(), live), list(users), list(snapshots))
 
 
+def test_the_owner_sees_who_uses_the_cluster() -> None:
+    tenants = {
+        "mail": {"prefix": "/mail/", "watched": False, "userCount": 0, "users": []},
+        "shop": {"prefix": "/shop/", "watched": True, "userCount": 3, "users": ["shop/web"]},
+    }
+    assert (
+        "Users      orders\n"
+        "Tenants    mail has /mail/: add this namespace to the operator's watchNamespaces\n"
+        "           shop has /shop/: shop/web and 2 more\n"
+    ) in screen(facts(users=["orders"], tenants=tenants))
+
+
 def test_the_guide_shows_the_real_screen() -> None:
     (shown,) = (one.text for one in blocks("text") if one.document == "docs/guides/kubectl-kv.md")
     assert screen(facts()) == shown

@@ -148,7 +148,7 @@ async def test_foreign_users_and_secrets_are_left_alone(world: World) -> None:
         "other": ({"secret": {"name": "shop"}}, "SecretTaken"),
         "spy": ({"passwordSecretRef": {"name": "demo-root"}}, "SpecInvalid"),
         "root": ({}, "SpecInvalid"),
-        "far": ({"clusterRef": {"name": NAME, "namespace": "other"}}, "SpecInvalid"),
+        "far": ({"clusterRef": {"name": NAME, "namespace": "other"}}, "NotGranted"),
         "lost": ({"clusterRef": {"name": "missing"}}, "ClusterMissing"),
     }
     for name, (spec, _) in wanted.items():
