@@ -6,10 +6,10 @@ from dataclasses import asdict
 from typing import Final, Protocol, assert_never
 
 from kvclient import KvClientError
+from kvclient._services.quotas import NoQuotasError
 from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError
 from kvclient.keys import KeyRange, as_text
-from kvclient.quotas import NoQuotasError
 from kvnode.pb import auth_pb2
 
 from kvoperator.errors import MemberError

@@ -4,11 +4,11 @@ from contextlib import suppress
 
 import click
 from click.shell_completion import CompletionItem
-from kvclient.output.go_text import size
 from kvtools.ctl.backup import backup as of_kvctl
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.rollback import undelete
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.go_text import size
 
 from kvoperator.model import names
 from kvoperator.model.consent import consent_for_snapshot

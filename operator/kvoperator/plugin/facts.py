@@ -25,7 +25,7 @@ from kvoperator.plugin.kubectl import SNAPSHOTS, USERS, Json, KubectlError, at
 from kvoperator.plugin.session import ClusterSession
 
 if TYPE_CHECKING:
-    from kvclient.client import Client
+    from kvclient._services.client import Client
 
 __all__ = ["collect"]
 

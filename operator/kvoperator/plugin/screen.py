@@ -5,7 +5,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvclient.output.go_text import size
+from kvtools.output.go_text import size
 
 from kvoperator.model.follow import Phase, lag_at
 from kvoperator.model.risk import ALL_WRITES, UNKNOWN, Survives

@@ -19,8 +19,8 @@ from kvoperator.plugin.logins import login_of_user, operators_login
 from kvoperator.plugin.private_files import private_file
 
 if TYPE_CHECKING:
-    from kvclient.client import Client
-    from kvclient.connection import ConnectionOptions
+    from kvclient._services.client import Client
+    from kvclient._transport.connection import ConnectionOptions
 
 __all__ = ["ClusterSession", "plugin_session"]
 

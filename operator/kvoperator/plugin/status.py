@@ -4,8 +4,8 @@ import json
 import time
 
 import click
-from kvclient.output.stdout import write_line
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import write_line
 
 from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.facts import collect

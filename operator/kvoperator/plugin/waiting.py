@@ -8,10 +8,10 @@ from time import monotonic, sleep
 from typing import Any, Final
 
 import click
-from kvclient.output.stdout import for_stderr
 from kvnode.backoff import Backoff
 from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import DURATION
+from kvtools.output.stdout import for_stderr
 
 from kvoperator.model.messages import for_plugin
 from kvoperator.plugin.advice import with_context
