@@ -74,6 +74,6 @@ class CatchUp:
     def _serve(self) -> Steps[None]:
         try:
             while self._step():
-                yield None
+                yield self._member.hub.catch_up_step
         finally:
             self._is_serving = False

@@ -162,6 +162,8 @@ class Applier:
         #: The entry that is being applied, and the rest of its current command if that takes several steps.
         self._index: Index = applied.index
         self._unfinished: Steps[ApplyResult | None] | None = None
+        #: What its first step has yielded.
+        self._first_work: Step = None
         #: When the current step should end, and whether that time has passed.
         self._step_until_s = 0.0
         self._is_late = False
@@ -318,7 +320,7 @@ class Applier:
         stop: int = start + COMMAND_HEADER.size + length
         begun_s = operations.clock()
         result: ApplyResult | None = None
-        work: Step = None
+        work, self._first_work = self._first_work, None
         while True:
             yield from self._pause(work)
             try:
@@ -349,7 +351,7 @@ class Applier:
     def _in_steps(self, steps: Steps[ApplyResult | None]) -> ApplyResult | None:
         """Take a command's first step.  Most commands have no other; ``_finish_command`` takes the rest."""
         try:
-            next(steps)
+            self._first_work = next(steps)
         except StopIteration as done:
             result: ApplyResult | None = done.value
             return result

@@ -29,8 +29,7 @@ class Intent:
         self.copies: tuple[bytes, ...] = ()
         #: The key, ``range_end`` and ``prev_kv`` of each range that it deletes.
         self.deletions: tuple[tuple[bytes, bytes, bool], ...] = ()
-        #: Whether it reads keys, and whether it compares, reads or deletes a range.
-        self.has_reads = False
+        #: Whether it compares, reads or deletes a range.
         self.has_ranges = False
         #: Whether its answer may have pairs.
         self.has_pairs = False
@@ -65,7 +64,7 @@ def _add(intent: Intent, request: PutRequest | DeleteRangeRequest | RangeRequest
     key = request.key
     intent.keys.append(key)
     if isinstance(request, RangeRequest):
-        intent.has_reads = intent.has_pairs = True
+        intent.has_pairs = True
         intent.has_ranges |= bool(request.range_end)
         return
     intent.has_pairs |= request.prev_kv

@@ -112,22 +112,30 @@ class KeyCommands:
         if self._cluster.refuses_writes or self._cluster.has_no_space:
             return self._alarm_error()
         key, value_at = read_put(payload)
-        response: PutResponse | None = None
-        is_plain = len(key) > 0 and (not self._quotas.is_on or self._limits.has_room(key, 1, len(payload)))
-        if is_plain:
+        if len(key) > 0 and (not self._quotas.is_on or self._limits.has_room(key, 1, len(payload))):
             self._set(key, payload, value_at, len(payload), 0)
-        else:
-            request = parse(PutRequest, payload)
-            check_put(request)
-            refusal = self._writer.refusal(request)
-            if refusal is None and self._quotas.is_on and not self._has_room([request.key], payload):
-                refusal = finish(self._limits.refusal([request]))
-            if refusal is not None:
-                return refusal
-            response = PutResponse() if wants_answer else None
-            self._writer.put(request, response)
-        revision = self._store.commit()
-        return Written(revision, 0) if is_plain and wants_answer else response
+            revision = self._store.commit()
+            return Written(revision, 0) if wants_answer else None
+        request = parse(PutRequest, payload)
+        check_put(request)
+        refusal = self._writer.refusal(request)
+        if refusal is None and self._quotas.is_on and not self._has_room([request.key], payload):
+            refusal = finish(self._limits.refusal([request]))
+        if refusal is not None:
+            return refusal
+        if request.ignore_value:
+            return self._in_steps(self._put_steps(request, wants_answer))
+        return self._put_checked(request, wants_answer)
+
+    def _put_steps(self, request: PutRequest, wants_answer: bool) -> Steps[ApplyResult | None]:
+        yield from self._writer.fetch_kept_value(request)
+        return self._put_checked(request, wants_answer)
+
+    def _put_checked(self, request: PutRequest, wants_answer: bool) -> PutResponse | None:
+        response = PutResponse() if wants_answer else None
+        self._writer.put(request, response)
+        self._store.commit()
+        return response
 
     def _delete_range(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         if self._cluster.refuses_writes:

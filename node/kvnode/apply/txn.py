@@ -63,6 +63,8 @@ def execute_branch(
             answer.response_txn.header.SetInParent()
             yield from execute_branch(store, op, ranges, writer, answer.response_txn)
         elif isinstance(op, PutRequest):
+            if op.ignore_value:
+                yield from writer.fetch_kept_value(op)
             writer.put(op, answer.response_put)
         else:
             yield from writer.delete_range(op, answer.response_delete_range)
@@ -74,6 +76,8 @@ def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:
         if place and _needs_own_step(op):
             yield None
         if isinstance(op, PutRequest):
+            if op.ignore_value:
+                yield from writer.fetch_kept_value(op)
             writer.put(op, None)
         elif isinstance(op, DeleteRangeRequest):
             yield from writer.delete_range(op, None)

@@ -47,6 +47,12 @@ class KeyWriter:
         needs_key = request.ignore_value or request.ignore_lease
         return KeyNotFoundError() if needs_key and not self._store.index.latest(request.key) else None
 
+    def fetch_kept_value(self, request: PutRequest) -> Steps[None]:
+        """Take these steps before a ``put`` with ``ignore_value``, so that it doesn't wait for the disk."""
+        kept = self._store.index.latest(request.key)
+        if kept and not self._store.record(kept, may_wait=False):
+            yield self._store.prefetch([kept])
+
     def put(self, request: PutRequest, response: PutResponse | None) -> None:
         """Run a put that ``refusal`` has allowed; fills in ``response`` unless it is None."""
         store = self._store
@@ -91,6 +97,7 @@ class KeyWriter:
         start, range_end = request.key, request.range_end
         stop = stop_of(range_end)
         deleted = 0
+        has_stub = False
         step_keys = STEP_VALUES if response is not None and request.prev_kv else RECORDS_PER_STEP
         while not range_end or stop is None or start < stop:
             last: bytes | None = None
@@ -101,7 +108,9 @@ class KeyWriter:
                 versions = [(start, packed)] if packed else []
             if response is not None and request.prev_kv:
                 for _, packed in versions:
-                    response.prev_kvs.append(store.previous_pair(packed))
+                    pair = store.previous_pair(packed, has_stub)
+                    has_stub = not pair.key
+                    response.prev_kvs.append(pair)
             if versions:
                 self._delete([key for key, _ in versions])
             deleted += len(versions)

@@ -13,6 +13,7 @@ __all__ = [
     "RECORDS_PER_STEP",
     "STEP_KEY_BYTES",
     "Step",
+    "StepTimer",
     "Steps",
     "finish",
     "one_by_one",
@@ -27,11 +28,33 @@ RECORDS_PER_STEP = 200
 #: A step also ends once its keys have this many bytes, because a single key may be as large as a request.
 STEP_KEY_BYTES: Final = 2**20
 
+#: A step that reads records ends after this time, however few it has read.  It may have waited for LevelDB's
+#: tables, or for a file system that can't tell what is cached.
+MAX_STEP_S: Final = 0.01
+
 ResultT = TypeVar("ResultT")
 
 #: What the work yields after each step: a call that another thread may make before the next step, or None.
 Step: TypeAlias = Callable[[], object] | None
 Steps: TypeAlias = Generator[Step, None, ResultT]
+
+
+class StepTimer:
+    """Tells when a step has taken ``MAX_STEP_S``."""
+
+    __slots__ = ("_clock", "_until_s")
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._until_s = clock() + MAX_STEP_S
+
+    def is_over(self) -> bool:
+        return self._clock() > self._until_s
+
+    def pause(self, step: Step = None) -> Steps[None]:
+        """End the step, and time the next one."""
+        yield step
+        self._until_s = self._clock() + MAX_STEP_S
 
 
 def finish(steps: Steps[ResultT]) -> ResultT:

@@ -10,6 +10,7 @@ from typing import Final
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.records import add_event, encode_deletion, encode_event
 from kvnode.mvcc.revision import MAIN_SHIFT
+from kvnode.storage.engine import Prefetch
 
 __all__ = [
     "EVENT_BYTES",
@@ -61,7 +62,7 @@ class StoredChanges:
     They can be read once its batch has ended.  Deletions come without ``previous``.
     """
 
-    def __init__(self, count: int, read: Callable[[], Iterator[Change]]) -> None:
+    def __init__(self, count: int, read: Callable[[], Iterator[Change | Prefetch]]) -> None:
         self._count = count
         self._read = read
 
@@ -69,7 +70,9 @@ class StoredChanges:
         return self._count
 
     def __iter__(self) -> Iterator[Change]:
-        return self._read()
+        for change in self._read():
+            if isinstance(change, Change):  # they were just written, so they need no prefetch
+                yield change
 
 
 #: All changes of one main revision, in the order they were made.

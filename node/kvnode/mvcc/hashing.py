@@ -5,20 +5,22 @@ followed by ``t`` for a deletion), so that equal histories give the same number 
 are left out even if they still exist, because members delete them at their own pace.
 """
 
+from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import Final
 
 import google_crc32c
 
+from kvnode.base.steps import RECORDS_PER_STEP, Steps, StepTimer, finish
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import key_of_record
 from kvnode.mvcc.revision import MAIN_SHIFT, parse_key
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.view import View
-from kvnode.storage.engine import ReadView
+from kvnode.storage.engine import Prefetch
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, revision_key
 
-__all__ = ["RevisionHash", "StateHash"]
+__all__ = ["RevisionHash", "hash_state"]
 
 #: etcd hashes the name of its bucket first.
 _SEED: Final = b"key"
@@ -28,7 +30,7 @@ _RECORD_BYTES: Final = 1000
 
 
 class RevisionHash:
-    """Computes the hash in steps: call ``step`` until it returns False, then read ``value``.
+    """Computes the hash in ``steps``.
 
     It covers the records as of its creation.  Later writes and compactions don't change the result.
 
@@ -47,68 +49,66 @@ class RevisionHash:
         self.revision = View(store).choose(revision)
         #: Hashes of two members are comparable only if this is equal too.
         self.compact_revision = store.compact_revision
-        #: The CRC-32C so far.
-        self.value: int = google_crc32c.value(_SEED)
         stop = revision_key(self.revision + 1, 0)
-        records = store.engine.iterate(REVISION_PREFIX, stop)
+        records = store.engine.scan(REVISION_PREFIX, stop)
         # The iterator keeps the records only once it has begun, and the first step may be much later.
         self._records = chain(list(islice(records, 1)), records)
 
-    def step(self, limit: int) -> bool:
-        """Hash the next ``limit`` records.  Return whether more remain.
+    def steps(self, step_records: int = RECORDS_PER_STEP) -> Steps[int]:
+        """Return the hash.
 
         Raises:
-            CompactedError: the store has been compacted above ``revision`` since the last step.
+            CompactedError: the store has been compacted above ``revision`` meanwhile.
         """
+        return _hash(self._store, self._records, self._hashed_key, _SEED, step_records)
+
+    def finish(self) -> int:
+        """Return the hash without a pause."""
+        return finish(self.steps())
+
+    def _hashed_key(self, db_key: bytes, record: bytes) -> bytes:
         # The index knows what is readable at `revision` only until that is compacted.
         if self._store.compact_revision > self.revision:
             raise CompactedError
-        at = self._store.index.at
-        compacted = (self.compact_revision + 1) << MAIN_SHIFT
-        parts: list[bytes] = []
-        for db_key, record in self._records:
-            if is_seal_key(db_key):
-                limit -= 1
-                continue
-            packed = parse_key(db_key)
-            # Up to the compact revision, only versions that are live at `revision` count.
-            if packed >= compacted or at(key_of_record(record), self.revision) == packed:
-                parts += (db_key[1:9], b"_", db_key[9:], record)
-            limit -= 1 + len(record) // _RECORD_BYTES
-            if limit <= 0:
-                break
-        else:
-            self.value = google_crc32c.extend(self.value, b"".join(parts))
-            return False
-        self.value = google_crc32c.extend(self.value, b"".join(parts))
-        return True
-
-    def finish(self) -> int:
-        """Hash all remaining records.  Return the hash."""
-        while self.step(4096):
-            pass
-        return self.value
+        if is_seal_key(db_key):
+            return b""
+        packed = parse_key(db_key)
+        # Up to the compact revision, only versions that are live at `revision` count.
+        if (
+            packed >> MAIN_SHIFT > self.compact_revision
+            or self._store.index.at(key_of_record(record), self.revision) == packed
+        ):
+            return db_key[1:9] + b"_" + db_key[9:]
+        return b""
 
 
-class StateHash:
-    """Computes a hash over a whole state database, in steps like ``RevisionHash``.
+def hash_state(store: Store) -> Steps[int]:
+    """Return a hash over a whole state database.
 
     It shows whether one member's data has changed.  Hashes of different members differ, because each member
     applies entries in batches of its own and deletes compacted records at its own pace.
     """
+    return _hash(store, store.engine.scan(b"", None), lambda key, _: key, b"", RECORDS_PER_STEP)
 
-    def __init__(self, engine: ReadView) -> None:
-        #: The CRC-32C so far.
-        self.value: int = google_crc32c.value(b"")
-        self._records = engine.iterate(b"", None)
 
-    def step(self, limit: int) -> bool:
-        """Hash the next ``limit`` records.  Return whether more remain."""
-        parts: list[bytes] = []
-        for key, value in self._records:
-            parts += (key, value)
-            limit -= 1 + len(value) // _RECORD_BYTES
-            if limit <= 0:
-                break
-        self.value = google_crc32c.extend(self.value, b"".join(parts))
-        return limit <= 0
+def _hash(
+    store: Store,
+    records: Iterable[tuple[bytes, bytes] | Prefetch],
+    hashed_key: Callable[[bytes, bytes], bytes],
+    seed: bytes,
+    step_records: int,
+) -> Steps[int]:
+    """Hash each record after its ``hashed_key``.  Leave it out if that is empty."""
+    value: int = google_crc32c.value(seed)
+    timer, work = StepTimer(store.operations.clock), 0
+    for found in records:
+        if not isinstance(found, tuple):
+            yield from timer.pause(found)
+            continue
+        if key := hashed_key(*found):
+            value = google_crc32c.extend(value, key + found[1])
+        work += 1 + len(found[1]) // _RECORD_BYTES
+        if work >= step_records or timer.is_over():
+            work = 0
+            yield from timer.pause()
+    return value

@@ -39,7 +39,7 @@ from kvnode.mvcc.revision import MAIN_SHIFT, MAX_SUB, key_of, keys_of, pack, par
 from kvnode.mvcc.rolling import RollingHash
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.raft.types import Index, Term
-from kvnode.storage.engine import Engine, WriteBatch
+from kvnode.storage.engine import Engine, Prefetch, WriteBatch
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import is_seal_key, revision_key
 from kvnode.storage.references import Record, without_value
@@ -146,47 +146,58 @@ class Store:
         """Whether the latest versions in the index are those of ``revision``."""
         return revision == (self._main if self._sub else self._main - 1)
 
-    def record(self, packed: int) -> bytes:
-        """Return the record of a change.
+    def record(self, packed: int, may_wait: bool = True) -> bytes:
+        """Return the record of a change.  Unless it ``may_wait``, return ``b""`` if it needs a ``prefetch``.
 
         Raises:
             StorageCorruptError: it is missing or damaged.
         """
         held = self.cache.held(packed)
-        if held and held[0]:
+        if _is_whole(held):
             return held
-        record = self.whole_record(packed, held)
-        self.cache.keep(packed, record)
-        if not self.is_open:
-            self.cache.trim()
+        record = self.whole_record(packed, held, may_wait)
+        if record:
+            self.cache.keep(packed, record)
+            if not self.is_open:
+                self.cache.trim()
         return record
 
-    def scanned_record(self, packed: int) -> bytes:
-        """Return the record of a change without caching it.  For long lists, which would fill the cache."""
-        return self.whole_record(packed, self.cache.held(packed))
+    def scanned_record(self, packed: int, may_wait: bool = True) -> bytes:
+        """Like ``record``, but without caching it.  For long lists, which would fill the cache."""
+        return self.whole_record(packed, self.cache.held(packed), may_wait)
 
-    def whole_record(self, packed: int, held: bytes) -> bytes:
+    def whole_record(self, packed: int, held: bytes, may_wait: bool) -> bytes:
         """Like ``scanned_record``, given what the cache has held for it.  It must not be compacted."""
-        if held and held[0]:  # a reference begins with a zero
+        if _is_whole(held):
             return held
-        if held and packed >> MAIN_SHIFT > self.engine.moved_revision:
-            return self.engine.with_value(held)
-        record = self.engine.get(key_of(packed))
+        if held and not self._may_have_moved(packed):
+            return self.engine.with_value(held, may_wait)
+        record = self.engine.get(key_of(packed)) if may_wait else self.engine.get_cached(key_of(packed))
         if record is None:
             raise StorageCorruptError(
                 "state database", f"revision {packed >> MAIN_SHIFT} is missing from the records"
             )
         return record
 
-    def previous_pair(self, packed: int) -> KeyValue:
+    def _may_have_moved(self, packed: int) -> bool:
+        """Whether a cached reference to this version's value may be out of date."""
+        return packed >> MAIN_SHIFT <= self.engine.moved_revision
+
+    def prefetch(self, versions: Iterable[int]) -> Prefetch:
+        """Return a call for a thread, after which the first of these records need not wait for the disk."""
+        return self.engine.plan_prefetch(map(key_of, versions))
+
+    def previous_pair(self, packed: int, follows_stub: bool = False) -> KeyValue:
         """Return a pair for the answer to a write.
 
-        Once the batch has returned many, this is a stub without a key, with the sub-revision as ``version``.
-        The sender of the answer replaces it with the record.
+        If the batch has returned many, or would have to wait for the disk, this is a stub without a key, with
+        the sub-revision as ``version``.  The sender of the answer replaces it with the record.  In a list of
+        pairs, only stubs follow a stub.
         """
-        if self._previous_bytes > self.answer_limit_bytes // 4:
+        has_room = not follows_stub and self._previous_bytes <= self.answer_limit_bytes // 4
+        record = self.scanned_record(packed, may_wait=False) if has_room else b""
+        if not record:
             return KeyValue(mod_revision=packed >> MAIN_SHIFT, version=packed >> 1 & MAX_SUB)
-        record = self.scanned_record(packed)
         self._previous_bytes += len(record)
         return parse_record(record)
 
@@ -197,13 +208,12 @@ class Store:
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
             if all(found):
                 return found
-        moved_revision = self.engine.moved_revision
         missing: list[int] = []
         references: list[bytes] = []
         for at, held in enumerate(known):
-            if not (held and held[0]):
+            if not _is_whole(held):
                 missing.append(versions[at])
-                references.append(held if versions[at] >> MAIN_SHIFT > moved_revision else b"")
+                references.append(held if held and not self._may_have_moved(versions[at]) else b"")
         stored = (
             self.engine.get_many(keys_of(missing), room_bytes, blocking_reads, references) if missing else []
         )
@@ -211,7 +221,7 @@ class Store:
         records: list[Record] = []
         for held in known:
             record: Record = held
-            if not (held and held[0]):
+            if not _is_whole(held):
                 if not stored:
                     break
                 record = stored.pop() or self.scanned_record(versions[len(records)])  # reports a missing one
@@ -225,6 +235,10 @@ class Store:
         """Return the record of a change like ``scanned_record``, but perhaps without a large value."""
         return self._outline(packed)[0]
 
+    def record_size(self, packed: int) -> int:
+        """Return the size of a version's record, without reading a large value."""
+        return self._outline(packed)[1]
+
     def value_size(self, packed: int) -> int:
         """Return the size of a version's value, without reading a large one."""
         outline, whole_bytes = self._outline(packed)
@@ -233,15 +247,15 @@ class Store:
     def _outline(self, packed: int) -> tuple[bytes, int]:
         held = self.cache.held(packed)
         if held:
-            return (held, len(held)) if held[0] else without_value(held)
+            return (held, len(held)) if _is_whole(held) else without_value(held)
         outline, whole_bytes = self.engine.outline(key_of(packed))
         if whole_bytes:
             return outline, whole_bytes
         record = self.scanned_record(packed)  # reports that it is missing
         return record, len(record)
 
-    def changes_since(self, revision: int) -> Iterator[Change]:
-        """Yield the changes from ``revision`` on, in order.
+    def changes_since(self, revision: int) -> Iterator[Change | Prefetch]:
+        """Yield the changes from ``revision`` on, in order, with prefetches as in ``Engine.scan``.
 
         ``revision`` must not be below the compact revision.  Changes at the compact revision itself come
         without their previous version, which counts as compacted.  Nothing may be written while the iterator
@@ -249,14 +263,18 @@ class Store:
         """
         return self.changes_between(pack(max(revision, 0), 0), pack(self.current_revision + 1, 0))
 
-    def changes_between(self, start: int, stop: int, is_brief: bool = False) -> Iterator[Change]:
+    def changes_between(self, start: int, stop: int, is_brief: bool = False) -> Iterator[Change | Prefetch]:
         """Like ``changes_since``, for the packed revisions with ``start <= packed < stop``.
 
         With ``is_brief``, deletions lack their previous version, whose look-up takes most of the time.
         """
         previous = self.index.previous
         readable_from = (self.compact_revision + 1) << MAIN_SHIFT
-        for db_key, record in self.engine.iterate(key_of(start), key_of(stop)):
+        for found in self.engine.scan(key_of(start), key_of(stop)):
+            if not isinstance(found, tuple):
+                yield found
+                continue
+            db_key, record = found
             if is_seal_key(db_key):
                 continue
             packed = parse_key(db_key)
@@ -556,6 +574,11 @@ class Store:
             data = encode_keys(piece, revision)
             self._copy_bytes += len(data)
             yield data
+
+
+def _is_whole(held: bytes) -> bool:
+    """Whether the cache holds a record with its value.  A reference begins with a zero."""
+    return len(held) > 0 and held[0] != 0
 
 
 def _no_batch(*_: object) -> NoReturn:

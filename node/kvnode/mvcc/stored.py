@@ -5,6 +5,7 @@ looks at all records before ``read`` returns them.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Final
 
 from kvnode.base.steps import Step, Steps
@@ -14,7 +15,7 @@ from kvnode.mvcc.records import encode_deletion, encode_event, key_of_record, pa
 from kvnode.mvcc.revision import MAIN_SHIFT, extended, is_tombstone, key_of, keys_of, versions_of
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import encode_repeated, repeated_size
-from kvnode.storage.engine import Engine
+from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
 from kvnode.storage.references import Record
 
 __all__ = ["LOCATED_RECORDS", "Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate"]
@@ -70,8 +71,9 @@ class Records:
     def close(self) -> None:
         self._view.close()
 
-    def get(self, packed: int) -> bytes | None:
-        return self._view.get(key_of(packed))
+    def get(self, packed: int, may_wait: bool = True) -> bytes | None:
+        """Like ``Store.record``; return None if it was gone before."""
+        return self._view.get(key_of(packed)) if may_wait else self._view.get_cached(key_of(packed))
 
     def read(self, packed: int) -> bytes:
         """Return a record; raise ``CompactedError`` if it was gone before."""
@@ -163,7 +165,7 @@ class StoredPairs:
         ):
             yield from locate(records.engine, self.versions[first : first + LOCATED_RECORDS])
 
-    def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Callable[[], object]]:
+    def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Prefetch]:
         """Yield fields of about ``room_bytes()`` at a time, empty ones to pause, and prefetches."""
         if self._keys_only:
             yield from (encode_repeated(self._tag, [records.without_value(each)]) for each in self.versions)
@@ -208,11 +210,28 @@ class StoredEvents:
             if count % STEP_RECORDS == 0:
                 yield None
 
-    def read(self, records: Records) -> Iterator[bytes]:
-        for packed, previous in self._versions:
-            pair = _deletion(records, packed) if is_tombstone(packed) else records.read(packed)
-            # As in etcd, an event comes without its previous pair once that is compacted.
-            yield encode_event(pair, records.get(previous) if previous else None, is_tombstone(packed))
+    def read(self, records: Records) -> Iterator[bytes | Prefetch]:
+        """Yield the events, and prefetches."""
+        rest = iter(self._versions)
+        while events := list(islice(rest, PREFETCH_RECORDS)):
+            for at, (packed, previous) in enumerate(events):
+                event = _event(records, packed, previous, may_wait=False)
+                if not event:
+                    versions = chain.from_iterable(events[at:])
+                    yield records.engine.plan_prefetch(
+                        key_of(version) for version in versions if version and not is_tombstone(version)
+                    )
+                yield event or _event(records, packed, previous, may_wait=True)
+
+
+def _event(records: Records, packed: int, previous: int, *, may_wait: bool) -> bytes:
+    """Return an encoded event, or ``b""`` if it needs a prefetch."""
+    pair = _deletion(records, packed) if is_tombstone(packed) else records.get(packed, may_wait)
+    if pair is None:
+        raise CompactedError
+    # As in etcd, an event comes without its previous pair once that is compacted.
+    previous_pair = records.get(previous, may_wait) if previous else None
+    return b"" if b"" in (pair, previous_pair) else encode_event(pair, previous_pair, is_tombstone(packed))
 
 
 def _deletion(records: Records, packed: int) -> bytes:

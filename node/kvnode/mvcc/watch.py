@@ -18,13 +18,13 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from kvnode.base.steps import RECORDS_PER_STEP, Step, Steps
+from kvnode.base.steps import RECORDS_PER_STEP, Step, Steps, StepTimer
 from kvnode.mvcc.errors import CompactedError, WatchRangeEmptyError
 from kvnode.mvcc.events import Change, EventBatch, RevisionChanges, StoredChanges
 from kvnode.mvcc.held import HeldEvents
 from kvnode.mvcc.revision import MAIN_SHIFT
 from kvnode.mvcc.store import Store
-from kvnode.mvcc.watch_batches import PREVIOUS_BYTES, Events, Matched
+from kvnode.mvcc.watch_batches import Events, Matched
 from kvnode.mvcc.watchers import (
     BLOCKED,
     ENDED,
@@ -65,6 +65,9 @@ _TOGETHER_CHANGES: Final = 200
 _SERVED_BYTES: Final = 16 * 1024
 #: This many revisions in a message count as another message.
 _MESSAGE_REVISIONS: Final = 8
+#: Writes wait for ``notify_batch``.  So if previous pairs need more prefetches than this, their events stay
+#: on disk, and only their watchers wait.
+_NOTIFY_PREFETCHES: Final = 4
 
 _NO_EVENTS: Final = EventBatch((), False)
 
@@ -87,6 +90,8 @@ class WatchHub:
         #: The slice that ``catch_up`` is working on, and the compact revision at which it was begun.
         self._slice: Steps[None] | None = None
         self._slice_compacted = 0
+        #: A call that a thread should make before the next ``catch_up``.
+        self.catch_up_step: Step = None
         #: Whether synced watchers don't have all of ``revision`` yet.
         self._is_notifying = False
         #: The last revision of the store's batch that is being delivered, and its messages so far.
@@ -190,7 +195,10 @@ class WatchHub:
     def _deliver_together(self, revisions: list[RevisionChanges]) -> Steps[None]:
         together: list[Change] = []
         size_bytes = 0
+        timer = StepTimer(self._store.operations.clock)
         for revision, changes in revisions:
+            if len(self._synced) and timer.is_over():
+                yield from timer.pause()
             own_bytes = self._weigh(revision, changes)
             if together and (size_bytes + own_bytes > TOGETHER_BYTES or len(together) >= _TOGETHER_CHANGES):
                 yield from self._deliver(together[-1].main, together)
@@ -225,7 +233,9 @@ class WatchHub:
             if size_bytes > TOGETHER_BYTES or change.previous >> MAIN_SHIFT == revision:
                 return alone_bytes
             if change.previous and not change.replaced and self._synced.wants_previous(change.key):
-                change.replaced = self._store.scanned_record(change.previous)
+                change.replaced = self._store.scanned_record(change.previous, may_wait=False)
+                if not change.replaced:
+                    size_bytes += self._store.record_size(change.previous)
             replaced = change.replaced
             size_bytes += len(change.record) + (
                 len(replaced) if not replaced or replaced[0] else whole_size(replaced)
@@ -270,7 +280,7 @@ class WatchHub:
                 matched.add(group, change, is_stored)
         if some:
             self.on_changes(some)
-        events = Events(self._store, self.encoded_limit_bytes, STEP_COUNT)
+        events = Events(self._store, self.encoded_limit_bytes, STEP_COUNT, _NOTIFY_PREFETCHES)
         is_postponed = self._exceeds_batch(matched)
         slow: list[Watcher] = []
         served = 0
@@ -340,6 +350,7 @@ class WatchHub:
         is in that slice.  A slice with many changes takes several calls.  Call it between batches of the
         store: again at once if it returns True, else from time to time while ``needs_catch_up``.
         """
+        self.catch_up_step = None
         if self._store.is_unloaded:
             return False
         full: set[Sink] = set()
@@ -364,7 +375,7 @@ class WatchHub:
             self._slice_compacted = self._store.compact_revision
         if self._slice is not None:
             try:
-                next(self._slice)
+                self.catch_up_step = next(self._slice)
             except StopIteration:
                 self._slice = None
         return bool(self._unsynced)
@@ -436,7 +447,7 @@ class WatchHub:
         matched = Matched()
         with_previous = any(watcher.spec.prev_kv for watcher in served)
         end = yield from self._read_slice(start, max_revisions, index, matched, with_previous)
-        events = Events(self._store, self.encoded_limit_bytes, STEP_COUNT)
+        events = Events(self._store, self.encoded_limit_bytes, STEP_COUNT, sys.maxsize)
         batches = {group: matched.batches(group, events) for group in matched.changes}
         groups = {watcher: group for group in batches for watcher in group.members}
         work = 0
@@ -485,7 +496,11 @@ class WatchHub:
         # The iterator doesn't see what is written between the steps.
         last = self.revision
         work = 0
+        timer = StepTimer(self._store.operations.clock)
         for change in self._store.changes_since(start):
+            if not isinstance(change, Change):
+                yield from timer.pause(change)
+                continue
             if change.main != main:
                 main = change.main
                 count += 1
@@ -498,13 +513,10 @@ class WatchHub:
             for group in groups:
                 matched.add(group, change, size > 2 * CATCH_UP_BYTES)
             if with_previous and groups and change.previous and size <= CATCH_UP_BYTES:
-                # The store caches it, so making the event doesn't read it again.
-                previous_bytes = len(self._store.record(change.previous))
-                size += previous_bytes
-                work += previous_bytes // PREVIOUS_BYTES
-            if work >= STEP_COUNT:
+                size += self._store.record_size(change.previous)
+            if work >= STEP_COUNT or timer.is_over():
                 work = 0
-                yield None
+                yield from timer.pause()
         return last + 1
 
     def _advance(self, watcher: Watcher, next_revision: int) -> None:

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterator
 from functools import partial
-from itertools import chain
 from typing import Final
 
-from kvnode.base.steps import Steps
+from kvnode.base.steps import STEP_KEY_BYTES, Steps, StepTimer
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.events import EVENT_BYTES, Change, Event, EventBatch, joined, on_disk
 from kvnode.mvcc.revision import MAIN_SHIFT, scattered
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.watchers import Group, Watcher
+from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
 
-__all__ = ["PREVIOUS_BYTES", "Events", "Matched"]
+__all__ = ["Events", "Matched"]
 
 #: This many bytes of previous pairs count as another event.  If only events counted, a step with 30 deleted
 #: values of 1 MB would take 0.15 s.
@@ -28,27 +28,41 @@ JOINED_BYTES: Final = 4 * 2**20
 class Events:
     """Creates the event of each change only once, for all watchers."""
 
-    __slots__ = ("_made", "room_bytes", "step_count", "store")
+    __slots__ = ("_made", "prefetches_left", "room_bytes", "step_count", "store", "timer")
 
-    def __init__(self, store: Store, room_bytes: int, step_count: int) -> None:
+    def __init__(self, store: Store, room_bytes: int, step_count: int, prefetches: int) -> None:
         #: A step of a batch handles about this many changes.
         self.step_count = step_count
-        #: How much more the batches may encode.
+        #: How much more the batches may encode, and how often they may still wait for the disk.  Further
+        #: batches leave their events on disk.
         self.room_bytes = room_bytes
+        self.prefetches_left = prefetches
         self.store = store
+        self.timer = StepTimer(store.operations.clock)
         self._made: dict[int, Event] = {}
 
-    def of(self, change: Change, with_previous: bool) -> Event:
+    def of(self, change: Change, with_previous: bool, may_wait: bool) -> Event | None:
+        """Return None if the previous pair needs a prefetch."""
         event = self._made.get(scattered(change.packed))
         if event is None:
             event = self._made[scattered(change.packed)] = Event(change, None)
         if with_previous and event.previous is None and change.previous:
             event.previous_at = self.previous_of(change)
+            if not event.previous_at:
+                return event
             if change.replaced and event.previous_at == change.previous:
-                event.previous = self.store.whole_record(change.previous, change.replaced)
-            elif event.previous_at:
-                event.previous = self.store.scanned_record(event.previous_at)
+                previous = self.store.whole_record(change.previous, change.replaced, may_wait)
+            else:
+                previous = self.store.scanned_record(event.previous_at, may_wait)
+            if not previous:
+                return None
+            event.previous = previous
         return event
+
+    def prefetch(self, changes: list[Change]) -> Steps[None]:
+        """Have a thread read the previous pairs of these changes."""
+        self.prefetches_left -= 1
+        yield from self.timer.pause(self.store.prefetch(filter(None, map(self.previous_of, changes))))
 
     def previous_of(self, change: Change) -> int:
         """Return the packed revision of the pair that watchers get as the previous one, or 0."""
@@ -107,25 +121,38 @@ class Batches:
         events: list[Event] = []
         work = 0
         stored_bytes = (self._stop - self._changes[-1].packed) // 2 * EVENT_BYTES if self._stop else 0
-        for change in self._all(watcher):
-            if work >= self._events.step_count:
-                work = 0
-                part = EventBatch(events, spec.prev_kv)
-                if events and part.encoded:  # encode it now, and not all at once at the delivery
-                    parts.append(part)
-                events = []
-                yield None
-            work += 1
-            if self._is_for(watcher, change, from_revision):
-                if spec.reads_disk and self._events.room_bytes < stored_bytes:
+        maker = self._events
+        for changes in self._slices(watcher):
+            if not isinstance(changes, list):
+                yield from maker.timer.pause(changes)
+                continue
+            for at, change in enumerate(changes):
+                if work >= maker.step_count or (
+                    spec.prev_kv and not change.replaced and maker.timer.is_over()
+                ):
+                    work = 0
+                    part = EventBatch(events, spec.prev_kv)
+                    if events and part.encoded:  # encode it now, and not all at once at the delivery
+                        parts.append(part)
+                    events = []
+                    yield from maker.timer.pause()
+                work += 1
+                if not self._is_for(watcher, change, from_revision):
+                    continue
+                event: Event | None = None
+                if not spec.reads_disk or maker.room_bytes >= stored_bytes:
+                    event = maker.of(change, spec.prev_kv, may_wait=False)
+                    if event is None and (maker.prefetches_left > 0 or not spec.reads_disk):
+                        yield from maker.prefetch(changes[at : at + PREFETCH_RECORDS])
+                        event = maker.of(change, spec.prev_kv, may_wait=True)
+                if event is None:
                     stored = yield from self._on_disk(watcher, from_revision)
                     self._made[options] = stored
                     return stored
-                event = self._events.of(change, spec.prev_kv)
                 events.append(event)
                 previous_bytes = len(event.previous or b"")
                 work += previous_bytes // PREVIOUS_BYTES + len(change.record) // RECORD_BYTES
-                self._events.room_bytes -= previous_bytes + len(change.record) + EVENT_BYTES
+                maker.room_bytes -= previous_bytes + len(change.record) + EVENT_BYTES
         batch = EventBatch(events, spec.prev_kv) if events else None
         if parts:
             batch = joined(parts if batch is None else [*parts, batch])
@@ -134,16 +161,24 @@ class Batches:
         self._made[options] = batch
         return batch
 
-    def _all(self, watcher: Watcher) -> Iterable[Change]:
-        """Return the changes.  Among those from the disk are some of other groups."""
+    def _slices(self, watcher: Watcher) -> Iterator[list[Change] | Prefetch]:
+        """Yield the changes.  Among those from the disk are some of other groups."""
+        yield self._changes
         if not self._stop:
-            return self._changes
-        return chain(
-            self._changes,
-            self._events.store.changes_between(
-                self._changes[-1].packed + 1, self._stop, not watcher.spec.prev_kv
-            ),
-        )
+            return
+        store, start = self._events.store, self._changes[-1].packed + 1
+        changes: list[Change] = []
+        size_bytes = 0
+        for change in store.changes_between(start, self._stop, not watcher.spec.prev_kv):
+            if not isinstance(change, Change):
+                yield change
+                continue
+            changes.append(change)
+            size_bytes += len(change.record)
+            if len(changes) == PREFETCH_RECORDS or size_bytes > STEP_KEY_BYTES:
+                yield changes
+                changes, size_bytes = [], 0
+        yield changes
 
     def _is_for(self, watcher: Watcher, change: Change, from_revision: int) -> bool:
         is_filtered = watcher.spec.no_delete if change.is_deletion else watcher.spec.no_put
@@ -155,10 +190,16 @@ class Batches:
 
     def _on_disk(self, watcher: Watcher, from_revision: int) -> Steps[EventBatch]:
         versions = EventList()
-        for count, change in enumerate(self._all(watcher), 1):
-            if count % self._events.step_count == 0:
-                yield None
-            if self._is_for(watcher, change, from_revision):
-                previous = self._events.previous_of(change) if watcher.spec.prev_kv else 0
-                versions.add(change.packed, previous)
+        count = 0
+        for changes in self._slices(watcher):
+            if not isinstance(changes, list):
+                yield changes
+                continue
+            for change in changes:
+                count += 1
+                if count % self._events.step_count == 0:
+                    yield None
+                if self._is_for(watcher, change, from_revision):
+                    previous = self._events.previous_of(change) if watcher.spec.prev_kv else 0
+                    versions.add(change.packed, previous)
         return on_disk(versions)

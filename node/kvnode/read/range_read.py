@@ -70,10 +70,13 @@ def is_one_key(request: RangeRequest) -> bool:
     return not request.range_end and not has_filter(request)
 
 
-def encode_key(view: View, key: bytes, request: RangeRequest | None = None) -> bytes:
+def encode_key(
+    view: View, key: bytes, request: RangeRequest | None = None, may_wait: bool = True
+) -> bytes | int:
     """Return the serialized response for one key, without its header.  Raises as ``RangeRead``.
 
-    ``request`` has the options; without it, the response has the latest pair.
+    ``request`` has the options; without it, the response has the latest pair.  Unless it ``may_wait``,
+    this returns the pair's packed revision instead if that needs a prefetch.
     """
     store = view.store
     begun_s = store.operations.clock()
@@ -82,7 +85,9 @@ def encode_key(view: View, key: bytes, request: RangeRequest | None = None) -> b
     answer = encode_ending(False, 1 if packed else 0)
     if packed and (request is None or not request.count_only):
         has_value = request is None or not request.keys_only
-        record = store.record(packed) if has_value else _without_value(store, key, packed)
+        record = store.record(packed, may_wait) if has_value else _without_value(store, key, packed)
+        if not record:
+            return packed
         answer = encode_repeated(KVS, [record]) + answer
     _count_range(store, begun_s)
     return answer

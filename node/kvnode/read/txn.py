@@ -29,7 +29,6 @@ __all__ = [
     "check_branch",
     "choose_branch",
     "comparisons_in",
-    "holds",
 ]
 
 #: A step that reads values handles this many keys, because each value may have more than 1 MiB.
@@ -93,7 +92,7 @@ def _choose_branch(
         elif compare.range_end:
             succeeded = yield from _all_hold(store, compare, revision)
         else:
-            succeeded = holds(store, compare, revision)
+            succeeded = yield from _key_holds(store, compare, revision)
         if not succeeded:
             break
     ops: list[Op] = []
@@ -115,12 +114,25 @@ def comparisons_in(request: TxnRequest) -> Iterator[Compare]:
             yield from comparisons_in(op.request_txn)
 
 
-def holds(store: Store, compare: Compare, revision: int = 0) -> bool:
+def _key_holds(store: Store, compare: Compare, revision: int) -> Steps[bool]:
     """Evaluate a comparison of one key at ``revision``; 0 for the latest one."""
     key = compare.key
     is_latest = not revision or store.is_latest(revision)
     packed = store.index.latest(key) if is_latest else store.index.at(key, revision)
-    return _holds(store, compare, key, packed)
+    if compare.target != _VALUE:
+        return _holds(store, compare, key, packed)
+    # A comparison with the value of a missing key is always false.
+    return packed != 0 and _is_result(
+        compare.result, (yield from _first_value(store, [packed])), compare.value
+    )
+
+
+def _first_value(store: Store, versions: list[int]) -> Steps[bytes]:
+    """Return the value of the first version.  If it needs a prefetch, the others share that."""
+    record = store.scanned_record(versions[0], may_wait=False)
+    if not record:
+        yield store.prefetch(versions)
+    return parse_record(record or store.scanned_record(versions[0])).value
 
 
 def check_branch(store: Store, branch: Branch, put_refusal: Callable[[PutRequest], KvError | None]) -> None:
@@ -182,7 +194,12 @@ class RangeReader:
             yield None
         view = view or View(self._store, is_writer=True)
         if is_one_key(request) and not view.changes:
-            parts = [encode_key(view, request.key, request)]
+            answer = encode_key(view, request.key, request, False)
+            while isinstance(answer, int):
+                yield view.store.prefetch([answer])
+                view.check()
+                answer = encode_key(view, request.key, request, True)
+            parts = [answer]
         else:
             self.reading = RangeRead(view, request, self.room_bytes)
             yield from self.reading.steps(short_bytes - self._step_bytes)
@@ -265,8 +282,9 @@ def _compare_values(store: Store, request: TxnRequest, revision: int) -> Steps[d
         after: bytes | None = start
         while undecided and after is not None:
             versions, last = versions_at(store, after, stop, revision, STEP_VALUES)
-            for _, packed in versions:
-                value = parse_record(store.scanned_record(packed)).value
+            numbers = [packed for _, packed in versions]
+            for at in range(len(numbers)):
+                value = yield from _first_value(store, numbers[at:])
                 for name, result, wanted in undecided:
                     verdicts[name] = _is_result(result, value, wanted)
                 if not (undecided := [each for each in undecided if verdicts[each[0]]]):
@@ -310,19 +328,10 @@ def _deciding_versions(
 
 
 def _holds(store: Store, compare: Compare, key: bytes, packed: int) -> bool:
-    """Compare one key; ``packed`` is 0 if it is missing.
-
-    A missing key has zeroes for all numbers, and comparisons with its value are always false.
-    """
+    """Compare a number of one key.  A missing key has zeroes for all numbers, and for ``packed``."""
     target = compare.target
-    actual: int | bytes
-    wanted: int | bytes
     if target == _MOD:
         actual, wanted = packed >> MAIN_SHIFT, compare.mod_revision
-    elif target == _VALUE:
-        if not packed:
-            return False
-        actual, wanted = parse_record(store.scanned_record(packed)).value, compare.value
     elif target == _LEASE:
         actual, wanted = (facts_of(store, key, packed)[2] if packed else 0), compare.lease
     elif target == _VERSION:

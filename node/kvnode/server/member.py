@@ -236,6 +236,7 @@ class Member:
     def _start_jobs(self) -> None:
         """Start the background jobs.  ``Jobs`` restarts a job that fails."""
         start, state = self._jobs.start, self.state
+        start("warming the cache", state.warm_cache)
         start("answering reads during long commands", self._early_reads.run)
         start("the first election", self.leadership.elect_first)
         start("publishing this member's name", self._joining.publish)

@@ -24,6 +24,7 @@ from kvnode.server.memory_limit import (
     MemoryBudgetError,
     MemoryBusyError,
     ProcessSize,
+    available_bytes,
     memory_limit_bytes,
     used_bytes,
 )
@@ -238,6 +239,10 @@ class MemoryBudget:
     def own_bytes(self) -> int:
         """Return what the process uses, without the peaks that clients cause."""
         return min(used_bytes(), self.plan.overhead + self.cache_bytes + self.state.needed_bytes)
+
+    def free_bytes(self) -> int:
+        """Return what the kernel can cache for this member without taking memory from anybody."""
+        return max(0, min(self.plan.crowded - used_bytes(), available_bytes() // 2))
 
     def batch_bytes(self) -> int:
         """Return what the writes of a batch may read while it is applied.  The rest is read afterwards."""

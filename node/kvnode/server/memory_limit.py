@@ -17,6 +17,7 @@ __all__ = [
     "MemoryBudgetError",
     "MemoryBusyError",
     "ProcessSize",
+    "available_bytes",
     "memory_groups",
     "memory_limit_bytes",
     "return_freed_memory",
@@ -116,6 +117,12 @@ def used_bytes() -> int:
     """Return the memory of this process that the kernel can't take back.  Mapped files don't count."""
     pages = system.read_proc("self/statm").split()
     return (int(pages[1]) - int(pages[2])) * _PAGE_BYTES if pages else 0
+
+
+def available_bytes() -> int:
+    """Return the memory that the whole machine has left, or 0 if that is unknown."""
+    found = re.search(r"MemAvailable: *(\d+) kB", system.read_proc("meminfo"))
+    return int(found[1]) << 10 if found else 0
 
 
 def return_freed_memory() -> None:

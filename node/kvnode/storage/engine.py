@@ -8,15 +8,34 @@ killed.  It survives a power failure once it was made with ``sync=True``, or onc
 of ``sync`` has returned.  A batch is applied as a whole or not at all.
 
 Threads: one thread may call ``write`` and ``sync`` while others read.
+
+The event loop doesn't wait for a large value.  It asks only for what the kernel has cached.  After a miss, a
+thread runs a *prefetch* for that value and the next ones.  The loop then reads the first of them even if it
+has to wait, so it makes progress however little the kernel keeps.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Protocol, TypeAlias
 
-from kvnode.base.steps import Step, Steps
+from kvnode.base.steps import Steps
 from kvnode.storage.references import Record
 
-__all__ = ["Engine", "LogBatch", "LogEngine", "ReadView", "Reading", "Snapshot", "WriteBatch"]
+__all__ = [
+    "PREFETCH_RECORDS",
+    "Engine",
+    "LogBatch",
+    "LogEngine",
+    "Prefetch",
+    "ReadView",
+    "Reading",
+    "Snapshot",
+    "WriteBatch",
+]
+
+#: Reads values into the kernel's cache.  Any thread may call it at any time, and it never fails.
+Prefetch: TypeAlias = Callable[[], object]
+#: Records in one prefetch.  Looking them up takes time in the event loop.
+PREFETCH_RECORDS: Final = 64
 
 
 class Reading:
@@ -101,7 +120,10 @@ class ReadView(Protocol):
 
 
 class RevisionsView(ReadView, Protocol):
-    """Reads the records of many revisions faster than ``get`` does."""
+    """Reads the records of revisions without waiting for large values."""
+
+    def get_cached(self, key: bytes, /) -> bytes | None:
+        """Like ``get``, but return ``b""`` if the kernel has not cached the record's large value."""
 
     def get_many(
         self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
@@ -134,8 +156,11 @@ class Engine(RevisionsView, Protocol):
     def moved_revision(self) -> int:
         """What ``put_value`` has returned for revisions up to this one may no longer be what is stored."""
 
-    def with_value(self, reference: bytes) -> bytes:
-        """Return the whole record for a reference that ``put_value`` has returned.  Raises as ``get``."""
+    def with_value(self, reference: bytes, may_wait: bool) -> bytes:
+        """Like ``get``, or else ``get_cached``, for a reference that ``put_value`` has returned."""
+
+    def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes] | Prefetch]:
+        """Like ``iterate``, but yield a prefetch before a pair whose large value is not cached."""
 
     def batch(self) -> WriteBatch:
         """Return an empty batch, to be written once, and only by this engine."""
@@ -182,11 +207,11 @@ class Engine(RevisionsView, Protocol):
     def count_located(self, keys: list[bytes]) -> int:
         """Return how many of these revisions need no look-up, because a list has read them before."""
 
-    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
-        """Return a call that reads the large values of the first keys into the kernel's cache.
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
+        """Return a prefetch for the large values of the first keys."""
 
-        Any thread may make the call at any time.  It never fails.
-        """
+    def warm_cache(self, room_bytes: int) -> Steps[None]:
+        """Read up to this much into the kernel's cache: first the records, then the newest large values."""
 
     def unmap_idle(self) -> Steps[None]:
         """Unmap the files that lists have mapped and no longer need.  Call this every few seconds."""

@@ -29,7 +29,8 @@ from pathlib import Path
 from time import perf_counter, sleep
 from typing import Any, Final
 
-from kvnode.base.steps import Step, Steps
+from kvnode.base.steps import Steps
+from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
@@ -45,6 +46,7 @@ from kvnode.storage.leveldb_info import InfoLog
 from kvnode.storage.leveldb_recovery import recover
 from kvnode.storage.leveldb_sync import LogSyncer
 from kvnode.storage.leveldb_views import InUse, LevelDbSnapshot, LevelDbView
+from kvnode.storage.page_cache import warm
 from kvnode.storage.references import is_reference, without_value
 from kvnode.storage.seal import discard_unsealed, read_seal
 from kvnode.storage.value_space import (
@@ -97,8 +99,6 @@ STATE_OPTIONS: Final = LevelDbOptions(
 )
 
 
-#: Records in one prefetch.  Looking them up blocks the event loop.
-_PREFETCH_RECORDS: Final = 64
 #: An outline also lacks the tag and the length of the value, which take at least this much.
 _FIELD_BYTES: Final = 3
 #: Scanning this many bytes of a table takes less time than a ``get``.
@@ -304,8 +304,8 @@ class LevelDbEngine(LevelDbView):
         except RuntimeError as error:
             raise StorageClosedError(self.path, "closed") from error
 
-    def with_value(self, reference: bytes) -> bytes:
-        return self._with_value(self._reader, reference)
+    def with_value(self, reference: bytes, may_wait: bool) -> bytes:
+        return self._with_value(self._reader, reference, may_wait)
 
     def outlines(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
         for key, record in self._scan(start, stop):
@@ -356,10 +356,14 @@ class LevelDbEngine(LevelDbView):
     def count_located(self, keys: list[bytes]) -> int:
         return sum(map(self._values.located.__contains__, keys))
 
-    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
         with self._in_use:
-            stored = [(key, self._stored(key) or b"") for key in islice(keys, _PREFETCH_RECORDS)]
+            stored = [(key, self._stored(key) or b"") for key in islice(keys, PREFETCH_RECORDS)]
         return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
+
+    def warm_cache(self, room_bytes: int) -> Steps[None]:
+        tables = sorted(map(str, Path(self.path).glob("*.ldb")), reverse=True)
+        return warm(tables + [file.path for file in reversed(self._values.files)], room_bytes)
 
     def unmap_idle(self) -> Steps[None]:
         return self._values.mapped.unmap_idle()
@@ -456,7 +460,7 @@ class LevelDbEngine(LevelDbView):
     def _move(self, extents: list[Extent]) -> Steps[None]:
         at = 0
         while at < len(extents):
-            some = extents[at : at + _PREFETCH_RECORDS]
+            some = extents[at : at + PREFETCH_RECORDS]
             yield self.plan_prefetch([extent[0] for extent in some])
             while self.is_behind():
                 yield partial(sleep, 0.005)  # otherwise the write would wait in the event loop

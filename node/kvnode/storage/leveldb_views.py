@@ -13,7 +13,7 @@ from functools import partial
 from itertools import islice, repeat
 from typing import Any, Final, NoReturn
 
-from kvnode.storage.engine import Reading
+from kvnode.storage.engine import Prefetch, Reading
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
@@ -36,6 +36,8 @@ _PORTION_BYTES: Final = 256 << 10
 _PASSED_RECORDS: Final = 6
 #: A scan is worth its start if it finds this many records.
 _RUN_RECORDS: Final = 4
+#: The values of later revisions follow in the same file, so a scan prefetches this much more.
+_SCAN_AHEAD_BYTES: Final = 1 << 20
 #: Files with values that stay open for single reads.
 _OPEN_VALUE_FILES: Final = 64
 
@@ -109,6 +111,13 @@ class LevelDbView:
         record = self._stored(key)
         if record is not None and is_reference(key, record):
             return self._with_value(self._reader, record)
+        return record
+
+    def get_cached(self, key: bytes, /) -> bytes | None:
+        """See ``RevisionsView`` and ``get``."""
+        record = self._stored(key)
+        if record is not None and is_reference(key, record):
+            return self._with_value(self._reader, record, False)
         return record
 
     def get_many(
@@ -223,10 +232,9 @@ class LevelDbView:
             raise_for_read(self.path, error, self._in_use.on_damage)
         return record
 
-    def _with_value(self, reader: ValueReader, reference: bytes) -> bytes:
+    def _with_value(self, reader: ValueReader, reference: bytes, may_wait: bool = True) -> bytes:
         record = SplitRecord(reference)
-        self._add_value(reader, record, True)
-        return joined(record)
+        return joined(record) if self._add_value(reader, record, may_wait) else b""
 
     def _add_value(self, reader: ValueReader, record: SplitRecord, may_wait: bool) -> bool:
         try:
@@ -254,6 +262,23 @@ class LevelDbView:
                 yield key, self._with_value(reader, record) if is_reference(key, record) else record
         finally:
             reading = None  # noqa: F841 - see above
+            reader.close()
+
+    def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes] | Prefetch]:
+        """See ``Engine``."""
+        reader = ValueReader(self._values, 1)
+        reading: Reading | None = self._reading or self._values.begin_reading()
+        try:
+            for key, record in self._scan(start, stop):
+                if not is_reference(key, record):
+                    yield key, record
+                elif whole := self._with_value(reader, record, False):
+                    yield key, whole
+                else:
+                    yield self._values.plan_prefetch([record], _SCAN_AHEAD_BYTES)
+                    yield key, self._with_value(reader, record)
+        finally:
+            reading = None  # noqa: F841 - as in ``iterate``
             reader.close()
 
     def _scan(
@@ -345,6 +370,10 @@ class LevelDbSnapshot(LevelDbView):
     def get(self, key: bytes, /) -> bytes | None:
         with self._in_use:
             return super().get(key)
+
+    def get_cached(self, key: bytes, /) -> bytes | None:
+        with self._in_use:
+            return super().get_cached(key)
 
     def _located(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
         return [b""] * len(keys) if self._snapshot is None else super()._located(keys, references)

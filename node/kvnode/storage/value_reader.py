@@ -9,8 +9,9 @@ from typing import Any, Final
 from kvnode.storage.errors import StorageCorruptError, error_for
 from kvnode.storage.file_systems import BLOCK_BYTES
 from kvnode.storage.mapped_files import MAX_EXTENTS, PAGE_SHIFT
+from kvnode.storage.page_cache import drop_from_cache
 from kvnode.storage.references import SplitRecord
-from kvnode.storage.values import ValueFiles, drop_from_cache
+from kvnode.storage.values import ValueFiles
 
 __all__ = ["ValueReader"]
 
@@ -60,10 +61,13 @@ class ValueReader:
                 file = self._open[number] = FileIO(path)
                 if self._spares_cache and not self._read_cached(file.fileno(), size, offset):
                     self._uncached.add(number)
-            if may_wait or not self._can_avoid_waiting:
+            value: Any = None
+            if self._can_avoid_waiting and not may_wait:
+                value = self._read_cached(file.fileno(), size, offset)
+                if value is None and self._can_avoid_waiting:
+                    return False
+            if value is None:
                 value = os.pread(file.fileno(), size, offset)
-            elif not (value := self._read_cached(file.fileno(), size, offset)):
-                return False
         except OSError as error:
             if error.errno == errno.ENOENT:
                 raise StorageCorruptError(path, f"can't be read: {error.strerror}") from error
@@ -127,9 +131,9 @@ class ValueReader:
         if singles:
             self._files.mapped.note_single_reads(singles, descriptors)
 
-    def _read_cached(self, descriptor: int, size: int, offset: int) -> bytes:
+    def _read_cached(self, descriptor: int, size: int, offset: int) -> Any:
         buffer = bytearray(size)
-        return bytes(buffer) if self._fill(descriptor, buffer, offset) else b""
+        return buffer if self._fill(descriptor, buffer, offset) else None
 
     def _fill(self, descriptor: int, buffer: Any, offset: int) -> bool:
         """Read from the kernel's cache.  Return whether that had enough for the whole buffer."""

@@ -29,23 +29,22 @@ from contextlib import suppress
 from functools import partial
 from io import FileIO
 from pathlib import Path
-from time import perf_counter
 from typing import Final, NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
-from kvnode.base.steps import Step
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.directories import is_directory, sync_directory
-from kvnode.storage.engine import Reading
+from kvnode.storage.engine import Prefetch, Reading
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.file_systems import BLOCK_BYTES, can_punch_holes, keeps_punched_space
 from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_key
 from kvnode.storage.mapped_files import MappedFiles
+from kvnode.storage.page_cache import FileRange, drop_from_cache, prefetch
 from kvnode.storage.references import REFERENCE, is_put_key, is_reference, place_of, with_reference
-from kvnode.system import advise, sync_data
+from kvnode.system import sync_data
 
-__all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "counted_bytes", "drop_from_cache"]
+__all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "counted_bytes"]
 
 #: Values of this size or more stay in the log.  For smaller ones, the reference and the rest of the entry
 #: would take as much as the value (``make bench-storage``).
@@ -75,8 +74,6 @@ _CACHED_LOADED_FILES: Final = 16
 _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENOENT)
 #: A prefetch ends after this many bytes.
 _PREFETCH_BYTES: Final = 2 << 20
-#: A batch of reads should take about this long, because a sync of the log may have to wait for it.
-_PREFETCH_S: Final = 0.01
 _REFERENCE_BYTES: Final[int] = REFERENCE.size
 _AFTER_ALL_KEYS: Final = b"\xff"
 
@@ -241,16 +238,19 @@ class ValueFiles:
         for key in keys:
             self.located.pop(key, None)
 
-    def plan_prefetch(self, references: list[bytes]) -> Step:
-        """Return a call that reads these values into the kernel's cache, up to ``_PREFETCH_BYTES``."""
-        extents: list[tuple[str, int, int]] = []
+    def plan_prefetch(self, references: list[bytes], ahead_bytes: int = 0) -> Prefetch:
+        """Return a call that reads these values into the kernel's cache, up to ``_PREFETCH_BYTES``.
+
+        It also reads the ``ahead_bytes`` that follow each value in its file.
+        """
+        ranges: list[FileRange] = []
         room_bytes = _PREFETCH_BYTES
         for record in references:
             _, number, start, size, _, _ = REFERENCE.unpack_from(record)
             if room_bytes > 0 and number in self._by_number:
                 room_bytes -= size
-                extents.append((self._by_number[number].path, start, start + size))
-        return partial(_prefetch, extents)
+                ranges.append((self._by_number[number].path, start, start + size + ahead_bytes))
+        return partial(prefetch, ranges)
 
     # Readers, in any thread.
 
@@ -454,44 +454,6 @@ def _large_value(key: bytes, record: bytes) -> tuple[bytes, int]:
     value = pair.value
     at = len(record) - KeyValue(lease=pair.lease).ByteSize() - len(value)
     return (value, at) if len(value) >= LARGE_BYTES and record.startswith(value, at) else (b"", 0)
-
-
-def _prefetch(extents: list[tuple[str, int, int]]) -> None:
-    """Read parts of files, each given by path, start and stop.
-
-    Read them in batches, and choose the size of each batch by how long the previous one took.
-    """
-    merged: list[tuple[str, int, int]] = []
-    for path, start, stop in sorted(extents):
-        is_adjacent = merged and merged[-1][0] == path and start - merged[-1][2] < BLOCK_BYTES
-        merged.append((path, merged.pop()[1] if is_adjacent else start, stop))
-    count, target_s = 1, _PREFETCH_S
-    while merged:
-        begun_s = perf_counter()
-        _read_together(merged[:count])
-        del merged[:count]
-        took_s = perf_counter() - begun_s
-        if count == 1:
-            # A network disk may be slow for one read, and yet handle many at once.
-            target_s = min(max(2 * took_s, _PREFETCH_S), 3 * _PREFETCH_S)
-        # Grow by at most a factor of two: a fast batch may have come from the cache.
-        count = max(round(count * target_s / max(took_s, target_s / 2)), 1)
-
-
-def _read_together(extents: list[tuple[str, int, int]]) -> None:
-    # A file may be gone by now.  Open one at a time, because few descriptors are spare.
-    with suppress(OSError):
-        for path, start, stop in extents:
-            with FileIO(path) as file:
-                advise(file.fileno(), "WILLNEED", start, stop - start)
-        for path, start, stop in extents:
-            with FileIO(path) as file:
-                os.pread(file.fileno(), stop - start, start)
-
-
-def drop_from_cache(descriptor: int) -> None:
-    with suppress(OSError):  # it is only advice
-        advise(descriptor, "DONTNEED")
 
 
 def _first_block(path: str) -> bytes:

@@ -1,6 +1,7 @@
 """Compaction works in steps, survives restarts, and does not change what clients can read."""
 
 import pytest
+from kvnode.base.steps import finish
 from kvnode.mvcc.errors import CompactedError, FutureRevisionError
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.mvcc.revision import parse_key
@@ -267,21 +268,20 @@ def test_a_hash_in_slices_covers_the_state_at_its_start():
     machine = _machine(["a", "b", "a", "c"])
     expected = machine.hash()
     sliced = RevisionHash(machine.applier.store)
-    assert sliced.step(1)
+    steps = sliced.steps(1)
+    next(steps)
     machine.put(b"a")
     machine.compact(4)
-    while sliced.step(1):
-        pass
-    assert (sliced.value, sliced.revision, sliced.compact_revision) == (expected, 5, -1)
+    assert (finish(steps), sliced.revision, sliced.compact_revision) == (expected, 5, -1)
 
 
 def test_a_hash_fails_if_its_revision_is_compacted():
     machine = _machine(["a", "b", "a", "c"])
-    sliced = RevisionHash(machine.applier.store, 3)
-    sliced.step(1)
+    steps = RevisionHash(machine.applier.store, 3).steps(1)
+    next(steps)
     machine.compact(4)
     with pytest.raises(CompactedError):
-        sliced.step(1)
+        next(steps)
 
 
 @pytest.mark.parametrize(("revision", "error"), [(6, FutureRevisionError), (2, CompactedError)])

@@ -22,13 +22,15 @@ async def test_many_hashes_together_read_only_a_few_slices_in_a_turn(monkeypatch
     slices = 0
 
     class Counted(RevisionHash):
-        def step(self, count: int) -> bool:
+        def _hashed_key(self, db_key, record):
             nonlocal slices
-            slices += 1
-            return super().step(count)
+            slices += 0.1
+            return super()._hashed_key(db_key, record)
+
+        def steps(self):
+            return super().steps(10)
 
     monkeypatch.setattr(state_module, "RevisionHash", Counted)
-    monkeypatch.setattr(state_module, "RECORDS_PER_STEP", 10)
     # By this clock, a slice takes a tenth of a turn.
     count_time_by(lambda: slices * LEAST_S / 10)
     machine = StateMachine()

@@ -20,7 +20,7 @@ from kvnode.mvcc.view import View
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read.range_read import RangeRead
-from kvnode.storage import garbage, mapped_files, values
+from kvnode.storage import garbage, mapped_files, page_cache, values
 from kvnode.storage.engine import Snapshot
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX
@@ -351,7 +351,7 @@ def test_a_disk_gets_only_as_many_reads_as_it_handles_at_once(
     monkeypatch: pytest.MonkeyPatch, latency_s: float, seek_s: float, expected: list[int]
 ) -> None:
     counts: list[int] = []
-    monkeypatch.setattr(values, "_read_together", lambda extents: counts.append(len(extents)))
-    monkeypatch.setattr(values, "perf_counter", lambda: len(counts) * latency_s + sum(counts) * seek_s)
-    values._prefetch([(f"file {number}", 0, 20_000) for number in range(64)])
+    monkeypatch.setattr(page_cache, "_read_together", lambda extents: counts.append(len(extents)))
+    monkeypatch.setattr(page_cache, "perf_counter", lambda: len(counts) * latency_s + sum(counts) * seek_s)
+    page_cache.prefetch([(f"file {number}", 0, 20_000) for number in range(64)])
     assert counts == expected

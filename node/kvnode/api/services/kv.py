@@ -18,6 +18,7 @@ from kvnode.api.gate import Gate
 from kvnode.api.load.cost import KEY_US, walked_keys
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import UnaryCall, UnaryMethod
+from kvnode.api.services.cold_gets import ColdGets
 from kvnode.api.services.large_responses import LargeResponses
 from kvnode.api.services.long_ranges import LongRanges
 from kvnode.api.services.range_stream import RangeStreams
@@ -63,6 +64,7 @@ class KvService:
         self._member: Member = gate.member
         self._max_request_bytes = gate.member.config.max_request_bytes
         self._long_ranges = LongRanges(gate)
+        self._cold_gets = ColdGets(gate)
         self._large = LargeResponses(gate)
         #: Bound once, and not for each write.
         self._reply: Callable[[UnaryWrite, Message], None] = self._reply_with_ranges
@@ -94,12 +96,12 @@ class KvService:
         key, is_serializable = read_get(payload)
         if key:  # a plain get is always valid
             self._gate.check_service(call, allowed_on_learner=is_serializable)
-            Read(self._gate, self._long_ranges, payload, key, call).submit(is_serializable)
+            self._read(payload, key, call).submit(is_serializable)
             return
         request = RangeRequest.FromString(payload)
         self._gate.check_service(call, allowed_on_learner=request.serializable)
         check_range(request)
-        Read(self._gate, self._long_ranges, payload, request, call).submit(request.serializable)
+        self._read(payload, request, call).submit(request.serializable)
 
     def put(self, payload: bytes, call: UnaryCall) -> None:
         self._gate.check_service(call)
@@ -128,7 +130,7 @@ class KvService:
             intent.keys = update.keys or [update.compared_key]
             intent.is_plain = True
             intent.has_lease = update.lease != 0
-            intent.has_reads = intent.has_pairs = len(update.compared_key) > 0
+            intent.has_pairs = len(update.compared_key) > 0
             self._write(intent, call).submit()
             return
         check_txn_size(payload, self._max_txn_ops)
@@ -142,7 +144,7 @@ class KvService:
             if is_permitted(self._gate, call, intent):
                 raise
         if not intent.puts and is_read_only(request):
-            Read(self._gate, self._long_ranges, payload, request, call).submit(_is_serializable(request))
+            self._read(payload, request, call).submit(_is_serializable(request))
         else:
             self._submit(intent, request, call)
 
@@ -154,6 +156,9 @@ class KvService:
         if is_physical:
             write.reply = self._reply_when_deleted
         write.submit()
+
+    def _read(self, payload: bytes, request: bytes | RangeRequest | TxnRequest, call: UnaryCall) -> Read:
+        return Read(self._gate, self._long_ranges, self._cold_gets, payload, request, call)
 
     def _submit(self, intent: Intent, request: TxnRequest | DeleteRangeRequest, call: UnaryCall) -> None:
         """Submit a write with the cost of its ranges."""

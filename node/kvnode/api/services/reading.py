@@ -14,6 +14,7 @@ from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, first_k
 from kvnode.api.load.usage import READ
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import UnaryCall
+from kvnode.api.services.cold_gets import ColdGets
 from kvnode.api.services.long_ranges import LongRanges
 from kvnode.mvcc.view import View
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
@@ -35,6 +36,7 @@ class Read(Ticket):
         self,
         gate: Gate,
         long_ranges: LongRanges,
+        cold_gets: ColdGets,
         payload: bytes,
         request: bytes | RangeRequest | TxnRequest,
         call: UnaryCall,
@@ -50,12 +52,15 @@ class Read(Ticket):
             self.correct_by(gate.admission.correction(flow.client, Read))
         self._gate = gate
         self._long_ranges = long_ranges
+        self._cold_gets = cold_gets
         self._payload = payload
         self._request = request
         self._call = call
         self._charged_bytes = 0
         self._scanned_us = 0
         self._is_serializable = False
+        #: Whether it has waited until there was room for a large answer.
+        self._has_room = False
 
     def submit(self, is_serializable: bool) -> None:
         """Answer when its turn comes and, unless ``is_serializable``, local state is known to be current."""
@@ -72,7 +77,6 @@ class Read(Ticket):
 
     def start(self) -> None:
         if self._is_serializable:
-            self._gate.admission.leave_after_turn(self)
             self._answer(None)
         else:
             self._gate.linearizable(self._answer)
@@ -84,31 +88,50 @@ class Read(Ticket):
         return self._call.is_cancelled
 
     def _answer(self, error: KvError | None) -> None:
-        gate = self._gate
-        if not self._is_serializable:
-            self.leave()
-        self._release()
-        if error is not None:
+        if error is None:
+            self._read(False)
+        else:
+            self._leave_window()
             self._end(error)
-            return
+
+    def _read(self, may_wait: bool) -> None:
+        """Answer, or wait for a prefetch or for memory.  Each attempt reads the state of its own time."""
+        gate = self._gate
         try:
+            self._release()
             gate.check_filled()
-            response = self._execute()
-            if response is not None and len(response) > SMALL_BYTES and gate.answer_line.must_wait():
+            response = self._execute(may_wait)
+            if isinstance(response, int):
+                self._charged_bytes = gate.charge(self.flow.client, self._payload)
+                self._cold_gets.add(response, self._read_again)
+                return
+            self._leave_window()
+            is_large = response is not None and len(response) > SMALL_BYTES
+            if is_large and not self._has_room and gate.answer_line.must_wait():
                 self._charged_bytes = gate.charge(self.flow.client, self._payload)
                 gate.answer_line.join(self._call, self._answer_large)
             else:
                 self._end(response)
-        except KvError as refused:
-            self._end(refused.without_frames())
+        except Exception as error:
+            self._answer(refusal_for(error, "a read"))
 
     def _answer_large(self) -> None:
-        """Read again, now that there is room for a large answer."""
+        self._has_room = True
+        self._read_again(False)
+
+    def _read_again(self, may_wait: bool) -> None:
+        if self._call.is_cancelled:
+            self._leave_window()
+            self._end(None)
+        else:
+            self._read(may_wait)
+
+    def _leave_window(self) -> None:
         self._release()
-        try:
-            self._end(None if self._call.is_cancelled else self._execute())
-        except Exception as error:
-            self._end(refusal_for(error, "a large answer"))
+        if self._is_serializable:
+            self._gate.admission.leave_after_turn(self)
+        else:
+            self.leave()
 
     def _end(self, outcome: bytes | KvError | None) -> None:
         """Send the outcome if there is one, and count the request."""
@@ -133,8 +156,8 @@ class Read(Ticket):
             self._gate.release(self.flow.client, self._charged_bytes)
             self._charged_bytes = 0
 
-    def _execute(self) -> bytes | None:
-        """Return the answer, or None if ``long_ranges`` will send it."""
+    def _execute(self, may_wait: bool) -> bytes | int | None:
+        """Return the answer, None if ``long_ranges`` will send it, or a packed revision to prefetch."""
         # Get the state only now: a snapshot may have replaced it while the read waited.
         applier = self._gate.applier
         # A range is timed, because it may look at many more keys than it returns.
@@ -144,15 +167,18 @@ class Read(Ticket):
             self._check()
         request = self._request
         if isinstance(request, bytes):
-            view = View(applier.store)
-            return self._gate.encoded_header(view.revision) + encode_key(view, request)
+            return self._get(request, None, may_wait)
         if self._is_one_key and isinstance(request, RangeRequest):
-            view = View(applier.store)
-            return self._gate.encoded_header(view.revision) + encode_key(view, request.key, request)
+            return self._get(request.key, request, may_wait)
         try:
             return self._long_ranges.read(self._call, request, self._check)
         finally:
             self._scanned_us += int((time.thread_time() - begun_s) * 1e6)
+
+    def _get(self, key: bytes, request: RangeRequest | None, may_wait: bool) -> bytes | int:
+        view = View(self._gate.applier.store)
+        found = encode_key(view, key, request, may_wait)
+        return found if isinstance(found, int) else self._gate.encoded_header(view.revision) + found
 
     def _check(self) -> None:
         """Raise unless the caller has permission."""

@@ -148,8 +148,8 @@ class Write(Ticket):
 
     def _propose(self, caller: Caller | None) -> None:
         intent = self._intent
-        if intent.has_reads:
-            # A compaction may follow it in the log, and must wait for the ranges that are read late.
+        if intent.has_pairs:
+            # A compaction may follow it in the log, and must wait for the pairs that are read late.
             view = self._view = View(self._gate.applier.store)
             if not intent.is_plain:
                 view.oldest_revision = view.compact_revision

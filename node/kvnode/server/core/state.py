@@ -14,9 +14,9 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import Intent
 from kvnode.base.beat import on_beat
 from kvnode.base.scheduler import Priority, this_scheduler
-from kvnode.base.steps import RECORDS_PER_STEP, Steps
+from kvnode.base.steps import Steps
 from kvnode.config.node import NodeConfig
-from kvnode.mvcc.hashing import RevisionHash, StateHash
+from kvnode.mvcc.hashing import RevisionHash, hash_state
 from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.core.replica import Replica
@@ -227,6 +227,11 @@ class State:
 
     # Maintenance.
 
+    async def warm_cache(self) -> None:
+        """Fill the free memory with the state's files.  A volume that was just mounted has nothing cached."""
+        steps = self.applier.engine.warm_cache(self._memory.free_bytes())
+        await this_scheduler().run(steps, Priority.CLIENT)
+
     async def defragment(self) -> None:
         """Rewrite the state to reclaim the space of deleted records; requests are served meanwhile."""
         self._stats.is_defragmenting = True
@@ -272,23 +277,17 @@ class State:
     async def hash_state(self) -> int:
         """Return a hash of everything in this member's state."""
         begun_s = time.perf_counter()
-        hashing = StateHash(self.applier.engine)
-        await this_scheduler().run(_hash_steps(hashing), Priority.CLIENT)
+        value = await this_scheduler().run(hash_state(self.applier.store), Priority.CLIENT)
         self._stats.hash_s.observe(time.perf_counter() - begun_s)
-        return hashing.value
+        return value
 
     async def hash_kv(self, revision: int) -> tuple[int, int, int]:
         """Return (hash, compact revision, hashed revision).  Revision 0 means the current one."""
         begun_s = time.perf_counter()
         hashing = RevisionHash(self.applier.store, revision)
-        await this_scheduler().run(_hash_steps(hashing), Priority.CLIENT)
+        value = await this_scheduler().run(hashing.steps(), Priority.CLIENT)
         self._stats.hash_revision_s.observe(time.perf_counter() - begun_s)
-        return hashing.finish(), hashing.compact_revision, hashing.revision
-
-
-def _hash_steps(hashing: StateHash | RevisionHash) -> Steps[None]:
-    while hashing.step(RECORDS_PER_STEP):
-        yield None
+        return value, hashing.compact_revision, hashing.revision
 
 
 def _do_nothing() -> None:

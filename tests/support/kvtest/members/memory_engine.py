@@ -107,6 +107,14 @@ class _View:
         self._check_open()
         return self._version.data.get(key)
 
+    def is_cached(self, key: bytes) -> bool:
+        """Whether a record needs no prefetch."""
+        return True
+
+    def get_cached(self, key: bytes, /) -> bytes | None:
+        record = self.get(key)
+        return record if record is None or self.is_cached(key) else b""
+
     def get_many(
         self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
     ) -> list[Record]:
@@ -237,8 +245,14 @@ class MemoryEngine(_View):
     def moved_revision(self) -> int:
         return 0
 
-    def with_value(self, reference: bytes) -> bytes:
+    def with_value(self, reference: bytes, may_wait: bool) -> bytes:
         raise ValueError("this engine has made no references")
+
+    def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes] | Step]:
+        for key, record in self.iterate(start, stop):
+            if not self.is_cached(key):
+                yield self.plan_prefetch([key])
+            yield key, record
 
     def outlines(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes, int]]:
         return ((key, record, len(record)) for key, record in self.iterate(start, stop))
@@ -258,6 +272,9 @@ class MemoryEngine(_View):
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
+
+    def warm_cache(self, room_bytes: int) -> Steps[None]:
+        yield from ()
 
     def unmap_idle(self) -> Steps[None]:
         yield from ()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_unfinished_index
+from kvnode.storage.references import is_put_key
 from kvnode.storage.seal import discard_unsealed
 from kvtest.members.memory_engine import MemoryEngine, MemorySnapshot
 
@@ -30,6 +31,9 @@ class _SimSnapshot(MemorySnapshot):
 
     damaged: set[bytes]
     disk: "Disk"
+
+    def is_cached(self, key: bytes) -> bool:
+        return self.disk.is_cached(key)
 
     def get(self, key: bytes, /) -> bytes | None:
         _check(self, key)
@@ -69,6 +73,9 @@ class SimEngine(MemoryEngine):
 
     def is_behind(self) -> bool:
         return self.disk.is_behind()
+
+    def is_cached(self, key: bytes) -> bool:
+        return self.disk.is_cached(key)
 
     def get(self, key: bytes, /) -> bytes | None:
         if self.damaged:
@@ -179,6 +186,13 @@ class Disk:
     def is_behind(self) -> bool:
         """Whether the state needs time before it can take more writes."""
         return self.is_stalled or self._world.rng.random() < (0.9 if self.slow_s else 0.3)
+
+    def is_cached(self, key: bytes) -> bool:
+        """Whether a record can be read at once. Otherwise a thread prefetches it, which takes ``job_s``.
+
+        The kernel may drop any value at any time. A quarter of the seeds has nearly none cached.
+        """
+        return not is_put_key(key) or self._world.rng.random() >= (0.0, 0.05, 0.2, 0.8)[self._world.seed % 4]
 
     # --- faults
 

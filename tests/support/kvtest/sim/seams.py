@@ -74,6 +74,7 @@ _SMALLER: tuple[tuple[object, str, object], ...] = (
     (key_blocks, "BLOCK_KEYS", 1),
     (journal, "PAGE_NOTES", 5),
     (watch, "STEP_COUNT", 1),
+    (watch, "_NOTIFY_PREFETCHES", 1),
     (_module_of(Applying), "ROOM_CHECK_BYTES", 2000),
     # The index is saved often, and in several pieces.
     (store, "UNSAVED_BYTES", 50_000),

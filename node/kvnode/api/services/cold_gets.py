@@ -1,0 +1,46 @@
+"""Lets gets wait together for values that the kernel has not cached."""
+
+from collections.abc import Callable
+from itertools import islice
+
+from kvnode.api.gate import Gate
+from kvnode.base.scheduler import Priority, this_scheduler
+from kvnode.base.steps import Steps
+from kvnode.storage.engine import PREFETCH_RECORDS
+
+__all__ = ["ColdGets"]
+
+
+class ColdGets:
+    """Runs one prefetch at a time.  Gets that arrive meanwhile share the next.
+
+    They keep their places in the admission's windows, which limit their number.
+    """
+
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        #: Each get's function to try again, and the packed revision that it needs.  The oldest is first.
+        self._waiting: dict[Callable[[bool], None], int] = {}
+        self._is_running = False
+
+    def add(self, packed: int, retry: Callable[[bool], None]) -> None:
+        """Call ``retry`` after a prefetch.  Its argument says whether it must read even if it has to wait."""
+        self._waiting[retry] = packed
+        if not self._is_running:
+            self._is_running = True
+            this_scheduler().start(self._steps(), Priority.CLIENT, self._ended)
+
+    def _steps(self) -> Steps[None]:
+        while batch := dict(islice(self._waiting.items(), PREFETCH_RECORDS)):
+            yield self._gate.applier.store.prefetch(batch.values())
+            for place, retry in enumerate(batch):
+                del self._waiting[retry]
+                retry(place == 0)
+                yield None
+
+    def _ended(self, _: object) -> None:
+        """Gets are left only if a prefetch has failed.  Their own reads report the cause."""
+        self._is_running = False
+        waiting, self._waiting = self._waiting, {}
+        for retry in waiting:
+            retry(True)
