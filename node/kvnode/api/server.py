@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.api.audit import audited
 from kvnode.api.gate import Gate
+from kvnode.api.load.usage import PART
 from kvnode.api.policy import Rpc
 from kvnode.api.port import Call, Method
 from kvnode.api.probes import Probes
@@ -44,7 +45,9 @@ class Services:
         gate = self.gate = Gate(member)
         self._streams = Streams(gate)
         self.probes = Probes(gate)
-        self._passwords = Passwords(member.config.bcrypt_cost)
+        self._passwords = Passwords(
+            member.config.bcrypt_cost, lambda host, cost_us: gate.meter.count(host, None, PART, cost_us)
+        )
         self._watch = WatchService(gate, self._streams)
         self._load = LoadService(gate)
         leases = LeaseService(gate, self._streams)

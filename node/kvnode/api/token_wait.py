@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 from kvnode.api.gate import ANONYMOUS_BYTES, Gate, token_of
 from kvnode.api.policy import Token
 from kvnode.api.port import Call, Method, StreamCall, StreamHandler, UnaryCall, UnaryHandler, UnaryMethod
+from kvnode.server.errors import OverloadedError, TooManyRequestsError
 from kvnode.status import KvError, StatusCode
 
 __all__ = ["once_token_is_known", "refusal_of", "waiting_for_token"]
@@ -109,7 +110,10 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
 def _stream(gate: Gate, handler: StreamHandler) -> StreamHandler:
     async def serve(call: StreamCall) -> None:
         if _is_ahead(gate, call):
-            await gate.member.consensus.confirm_linearizable()
+            try:
+                await gate.member.consensus.confirm_linearizable()
+            except TooManyRequestsError:
+                raise OverloadedError from None
         await handler(call)
 
     return serve

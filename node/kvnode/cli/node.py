@@ -10,6 +10,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -34,6 +35,7 @@ from kvnode.rpc.http import HttpServer
 from kvnode.rpc.http2 import Http2Server
 from kvnode.rpc.listen import ListenError
 from kvnode.rpc.stats import RpcStats
+from kvnode.server.cgroups import cpu_limit
 from kvnode.server.errors import ExitCode
 from kvnode.server.memory import MemoryBudget
 
@@ -53,6 +55,9 @@ logger = logging.getLogger("kvnode")
 #: A thread asks for the GIL after waiting this long, and the wait begins anew whenever the main thread drops
 #: the GIL for a moment.  With Python's 5 ms, a flood of reads kept the log's thread waiting for 100 ms.
 SWITCH_INTERVAL_S = 0.0005
+#: The event loop's pool has a thread for each core, and this many more for calls that wait for the disk.
+WAITING_THREADS = 8
+MAX_THREADS = 32
 
 #: How long accepted calls may take to finish once the member is told to stop.  During this time, leadership
 #: is transferred.
@@ -79,6 +84,8 @@ async def run_node(
     """
     stop = asyncio.Event()
     _stop_on_signals(stop, exit_within)
+    threads = ThreadPoolExecutor(min(cpu_limit() + WAITING_THREADS, MAX_THREADS), "kvnode")
+    asyncio.get_running_loop().set_default_executor(threads)
     memory = MemoryBudget(config.memory_limit_bytes)
     access = AccessRules(config.host_whitelist, config.cors)
     audit = _audit_log(config)

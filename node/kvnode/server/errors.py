@@ -12,6 +12,7 @@ __all__ = [
     "NoLeaderError",
     "NotEnoughStartedMembersError",
     "NotLeaderError",
+    "OverloadedError",
     "RequestTimeoutError",
     "StartError",
     "StoppedError",
@@ -67,6 +68,17 @@ class TooManyRequestsError(KvError):
 
     code = StatusCode.RESOURCE_EXHAUSTED
     text = "too many requests"
+
+
+class OverloadedError(KvError):
+    """Replaces ``TooManyRequestsError`` for logins and streams, on which watches depend.
+
+    etcd's Go and Java clients close a watch for good after ResourceExhausted.  The Go client also does so if
+    a login keeps failing with a text that it knows from etcd, whatever the code.
+    """
+
+    code = StatusCode.UNAVAILABLE
+    text = "too many requests; try again"
 
 
 class NotLeaderError(KvError):

@@ -98,6 +98,9 @@ class JwtTokens:
         except (jwt.PyJWTError, ValueError, TypeError) as error:
             raise _unusable(str(error)) from error
 
+    def memory_bytes(self) -> int:
+        return 0
+
     def new_prefix(self) -> str:
         return ""
 

@@ -1,16 +1,15 @@
 """Finds out how much memory this process may use, and how much it uses."""
 
-import contextlib
 import ctypes
 import os
 import re
 import time
-from collections.abc import Iterator
 from functools import cache
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final
 
 from kvnode import system
+from kvnode.server.cgroups import groups_of, read_setting
 from kvnode.status import KvError, StatusCode
 
 __all__ = [
@@ -18,7 +17,6 @@ __all__ = [
     "MemoryBusyError",
     "ProcessSize",
     "available_bytes",
-    "memory_groups",
     "memory_limit_bytes",
     "return_freed_memory",
     "used_bytes",
@@ -71,7 +69,7 @@ def memory_limit_bytes(known_bytes: int = 0, root: Path = Path("/")) -> int:
     """
     limits = [os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES]
     for path in _limit_files(root):
-        text = _read(path) or str(known_bytes or "")
+        text = read_setting(path) or str(known_bytes or "")
         # In cgroup v1, this line of memory.stat also covers the ancestors that a container can't see.
         text = text.rpartition("hierarchical_memory_limit ")[2].partition("\n")[0]
         if text.isdigit():
@@ -82,35 +80,13 @@ def memory_limit_bytes(known_bytes: int = 0, root: Path = Path("/")) -> int:
 @cache
 def _limit_files(root: Path) -> list[Path]:
     paths = []
-    for mount, group in memory_groups(root):
-        if "hierarchical_memory_limit" in _read(group / "memory.stat"):
+    for mount, group in groups_of("memory", root):
+        if "hierarchical_memory_limit" in read_setting(group / "memory.stat"):
             paths.append(group / "memory.stat")
         for directory in (group, *group.parents):
             if directory.is_relative_to(mount):
                 paths += [directory / name for name in _LIMIT_FILES]
-    return [path for path in paths if _read(path)]
-
-
-def memory_groups(root: Path = Path("/")) -> Iterator[tuple[Path, Path]]:
-    """Yield the mount point and this process's directory in each hierarchy that may limit memory."""
-    groups: dict[str, PurePosixPath] = {}
-    for line in _read(root / "proc/self/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        if not controllers or "memory" in controllers.split(","):
-            groups["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
-    for line in _read(root / "proc/self/mountinfo").split("\n"):
-        mounted, _, described = (part.split(" ") for part in line.partition(" - "))
-        kind = described[0]
-        if kind in groups and (kind == "cgroup2" or "memory" in described[-1].split(",")):
-            top, mount = _unescaped(mounted[3]), root / _unescaped(mounted[4]).lstrip("/")
-            # A container may have only its own group mounted, under a path that it doesn't know.
-            is_below = groups[kind].is_relative_to(top) and ".." not in groups[kind].parts
-            yield mount, mount / groups[kind].relative_to(top) if is_below else mount
-
-
-def _unescaped(path: str) -> str:
-    """The kernel writes spaces and backslashes in octal.  systemd's names often have backslashes."""
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), path)
+    return [path for path in paths if read_setting(path)]
 
 
 def used_bytes() -> int:
@@ -129,9 +105,3 @@ def return_freed_memory() -> None:
     """Make the C library give back to the kernel what it has kept for later, if it can."""
     if trim := system.c_function("malloc_trim", ctypes.c_int, ctypes.c_size_t):
         trim(0)
-
-
-def _read(path: Path) -> str:
-    with contextlib.suppress(OSError):
-        return path.read_text(errors="surrogateescape").strip()
-    return ""

@@ -20,10 +20,16 @@ __all__ = ["SimpleTokens", "Tokens", "make_tokens"]
 
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _PREFIX_LETTERS: Final = 16
+#: The memory of a simple token, with a usual name.
+_TOKEN_BYTES: Final = 400
 
 
 class Tokens(Protocol):
     """The tokens of one member."""
+
+    def memory_bytes(self) -> int:
+        """Return the memory of the tokens that must be kept until they expire."""
+        ...
 
     def new_prefix(self) -> str:
         """Return the beginning of the next token; empty if tokens are not stored."""
@@ -82,6 +88,10 @@ class SimpleTokens:
 
     def __len__(self) -> int:
         return len(self._tokens)
+
+    def memory_bytes(self) -> int:
+        self._drop_expired()
+        return len(self._tokens) * _TOKEN_BYTES
 
     def new_prefix(self) -> str:
         return "".join(secrets.choice(_LETTERS) for _ in range(_PREFIX_LETTERS))

@@ -17,7 +17,7 @@ from kvnode.auth.caller import MEMBER, Caller
 from kvnode.auth.errors import InvalidTokenError, UserEmptyError
 from kvnode.pb import auth_pb2 as auth
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server.errors import StoppedError, TooManyRequestsError
+from kvnode.server.errors import StoppedError
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.members.secured_member import SecuredMember, jwt_config, secured
 from kvtest.members.served_member import ServedMember, WatchStream, serve
@@ -282,26 +282,14 @@ async def test_a_change_of_other_users_during_a_login_only_repeats_the_compariso
     await member.client.kv("KV/Range", GET, (("token", token),))
 
 
-async def test_too_many_waiting_logins_are_refused() -> None:
-    passwords = Passwords(4)
-    hashed = await passwords.hashed("right", FLOW)
-    answers = await asyncio.gather(
-        *(passwords.matches("right", hashed, FLOW) for _ in range(1000)), return_exceptions=True
-    )
-    refused = [answer for answer in answers if isinstance(answer, TooManyRequestsError)]
-    assert [answer for answer in answers if answer is True] == [True] * (1000 - len(refused))
-    assert 0 < len(refused) < 1000
-    assert await passwords.matches("right", hashed, FLOW)
-    passwords.close()
-
-
 async def test_waiting_logins_fail_when_the_member_stops() -> None:
     passwords = Passwords(8)
     hashed = await passwords.hashed("right", FLOW)
     waiting = [
-        asyncio.ensure_future(passwords.matches("right", hashed, FLOW))
-        for _ in range(20 + (os.cpu_count() or 1))
+        asyncio.ensure_future(passwords.matches("ann", f"wrong {number}", hashed, b"host"))
+        for number in range(20 + (os.cpu_count() or 1))
     ]
+    await asyncio.sleep(0)
     await asyncio.sleep(0)
     passwords.close()
     answers = await asyncio.gather(*waiting, return_exceptions=True)
@@ -566,7 +554,9 @@ async def test_logins_of_disconnected_clients_are_dropped(
 
     monkeypatch.setattr("kvnode.api.services.passwords._matches", matches)
     authenticate = member.client.method("/etcdserverpb.Auth/Authenticate")
-    calls = [authenticate(credentials("root", "wrong").SerializeToString()) for _ in range(100)]
+    calls = [
+        authenticate(credentials("root", f"wrong {number}").SerializeToString()) for number in range(100)
+    ]
     passwords = member.served.services._passwords
     await until(lambda: passwords.window.waiting.count + passwords.window.used_us == 99)  # and the reserve
     for call in calls:

@@ -26,7 +26,7 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.raft.messages import Propose
 from kvnode.read import range_read
 from kvnode.server import peer_side
-from kvnode.server.errors import TooManyRequestsError
+from kvnode.server.errors import OverloadedError, TooManyRequestsError
 from kvnode.server.member import Member
 from kvnode.status import KvError
 from kvtest.members.local_member import local_config
@@ -302,6 +302,8 @@ async def test_a_flood_of_logins_locks_nobody_else_out(monkeypatch: pytest.Monke
     async with secured() as member:
         services = member.served.services
         window = services.gate.admission.windows["logins"]
+        memory = member.member.memory
+        memory.ceilings = memory.ceilings._replace(table=0)  # so that each login needs a comparison
         window.limit_us = 1
 
         def log_in(name: str) -> asyncio.Future[bytes]:
@@ -321,7 +323,7 @@ async def test_a_flood_of_logins_locks_nobody_else_out(monkeypatch: pytest.Monke
         assert sum(not each.done() for each in flood) > 10
         outcomes = await asyncio.gather(*flood, return_exceptions=True)
     assert [each.message for each in outcomes if not isinstance(each, bytes)] == [
-        TooManyRequestsError().message
+        OverloadedError().message
     ] * 11
 
 

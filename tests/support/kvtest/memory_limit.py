@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from kvnode.server.memory_limit import memory_groups
+from kvnode.server.cgroups import groups_of
 from kvnode.server.memory_plan import Plan, plan_for
 from kvtest.processes import MemberProcess, server_command
 
@@ -65,7 +65,7 @@ class MemoryGroup:
 def memory_group(limit_bytes: int = LIMIT_BYTES) -> Iterator[MemoryGroup]:
     """Make a group, and remove it at the end.  Its processes must have ended by then."""
     reason = "no control group with a memory controller is mounted"
-    for mount, own in memory_groups():
+    for mount, own in groups_of("memory"):
         if (own / "memory.limit_in_bytes").exists():
             parent = own
             limits = {"memory.limit_in_bytes": limit_bytes, "memory.memsw.limit_in_bytes": limit_bytes}

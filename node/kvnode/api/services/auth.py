@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -10,14 +11,16 @@ from typing import Any, cast
 
 from google.protobuf.message import Message
 
+from kvnode.api.admission import MOST_WAITING
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
 from kvnode.api.load.flow import Flow, host_of
-from kvnode.api.load.usage import PART
+from kvnode.api.load.window import Window
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call
 from kvnode.api.services.passwords import Passwords
 from kvnode.api.services.writing import AwaitedWrite
+from kvnode.api.slots import slot_in
 from kvnode.api.user_hold import UserHold
 from kvnode.apply.commands import CommandKind, encode_authenticate
 from kvnode.apply.intent import Intent
@@ -32,10 +35,14 @@ from kvnode.auth.errors import (
 )
 from kvnode.auth.records import ROOT, ROOT_PERMISSION, User
 from kvnode.pb import rpc_pb2 as pb
+from kvnode.server.errors import OverloadedError, TooManyRequestsError
 
 __all__ = ["AuthService"]
 
 _PATH = "/etcdserverpb.Auth/"
+
+#: So many logins may be on their way through the log, where they delay other clients' writes.
+_LOGINS_IN_LOG = 128
 
 logger = logging.getLogger(__name__)
 
@@ -53,6 +60,7 @@ class AuthService:
         self._passwords = passwords
         self._hold = hold
         gate.admission.windows["logins"] = passwords.window
+        self._issuing = Window(asyncio.get_running_loop().call_soon, _LOGINS_IN_LOG, MOST_WAITING)
 
     def rpcs(self) -> Sequence[Rpc]:
         def admin(name: str, serve: Callable[[Any, Call], Awaitable[Message]], *, audit: str) -> Rpc:
@@ -104,6 +112,12 @@ class AuthService:
         The password is compared here and never enters the log.  The user's record may change before the token
         is assigned; if so, the password is compared again.
         """
+        try:
+            return await self._authenticate(request, call)
+        except TooManyRequestsError:
+            raise OverloadedError from None
+
+    async def _authenticate(self, request: pb.AuthenticateRequest, call: Call) -> pb.AuthenticateResponse:
         member = self._member
         await member.consensus.confirm_linearizable()
         while True:
@@ -111,7 +125,8 @@ class AuthService:
                 request.name, request.password, host_of(call.peer)
             )
             payload = encode_authenticate(request.name, member.tokens.new_prefix())
-            answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
+            async with slot_in(self._issuing, Flow(host_of(call.peer), request.name)):
+                answer = await member.consensus.propose_and_wait(CommandKind.AUTHENTICATE, payload)
             if member.applier.auth.revision == auth_revision:
                 break
         response = cast(pb.AuthenticateResponse, answer)
@@ -126,10 +141,10 @@ class AuthService:
         user, auth_revision = auth.user(name), auth.revision
         if user is not None and user.has_no_password:
             raise NoPasswordUserError
-        # Nobody is logged in yet, so all names from one host split its share.  Root gets a separate one.
-        flow = Flow(host + b" root" if name == ROOT else host, name)
-        is_right = await self._passwords.matches(password, None if user is None else user.password_hash, flow)
-        self._gate.meter.count(host, None, PART, self._passwords.cost_us)
+        # Each login leaves a token on every member.  Once there are many, bcrypt's pace limits their number.
+        may_share = self._member.tokens.memory_bytes() < self._member.memory.ceilings.table
+        password_hash = None if user is None else user.password_hash
+        is_right = await self._passwords.matches(name, password, password_hash, host, may_share=may_share)
         if user is None or not is_right:
             logger.warning("a login with a wrong name or password was refused", extra={"user": name[:100]})
             raise AuthFailedError

@@ -2,19 +2,27 @@
 
 bcrypt takes tens of milliseconds on purpose.  It releases the GIL meanwhile, so it can run in threads, and a
 few are enough.  Clients take turns at them.
+
+After a restart, thousands of clients log in with one password.  So equal logins share a comparison, and a
+right password is remembered briefly.  Only a keyed digest is kept.  It includes the stored hash, so it
+matches nothing once the password has changed or the user is gone.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
+import hmac
+import secrets
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from kvnode.api.load.flow import Flow
 from kvnode.api.load.window import RESERVE_PARTS, Window
 from kvnode.api.slots import slot_in
+from kvnode.auth.records import ROOT
+from kvnode.server.cgroups import cpu_limit
 from kvnode.server.errors import StoppedError
 from kvnode.status import KvError
 
@@ -25,8 +33,10 @@ ResultT = TypeVar("ResultT")
 #: bcrypt would silently ignore the rest of a longer password.
 MAX_PASSWORD_BYTES: Final = 72
 
-#: About ten seconds of work at the default cost: calls that wait longer time out anyway.
-_LIMIT_COUNT: Final = 256
+#: This many comparisons may wait.  Refused clients would only try again at once.
+_LIMIT_COUNT: Final = 10_000
+#: How long a right password is remembered.  Whoever dumps the memory meanwhile can guess it quickly.
+REMEMBER_S = 60.0
 
 
 class PasswordTooLongError(KvError):
@@ -36,25 +46,39 @@ class PasswordTooLongError(KvError):
     text = f"bcrypt: password length exceeds {MAX_PASSWORD_BYTES} bytes"
 
 
+@dataclass(slots=True)
+class _Comparison:
+    task: asyncio.Task[bool]
+    waiters: int = 0
+
+
 class Passwords:
     """Hashes passwords and compares them."""
 
-    def __init__(self, cost: int) -> None:
-        """``cost`` is the logarithm of the work: each step doubles it."""
+    def __init__(self, cost: int, pay: Callable[[bytes, int], None] = lambda *_: None) -> None:
+        """``cost`` is the logarithm of the work: each step doubles it.
+
+        ``pay`` gets the host and the microseconds of each comparison.
+        """
+        self._pay = pay
         self._cost = cost
         #: Created when first needed.
         self._threads: ThreadPoolExecutor | None = None
         #: At most half of the cores, because other work needs the rest.  One more thread serves the
         #: reserve: a login for each of a few hosts, under a name that has nothing waiting.
-        self._workers = max(1, (os.cpu_count() or 1) // 2)
+        self._workers = max(1, cpu_limit() // 2)
         self.window = Window(
             asyncio.get_running_loop().call_soon, self._workers, _LIMIT_COUNT, reserve_us=RESERVE_PARTS
         )
         #: The time of one hash: 60 ms at the default cost.
-        self.cost_us = 60 << cost
+        self._cost_us = 60 << cost
         self._is_closed = False
         #: Stands in for the hash of users who don't exist: no password has it, and comparing takes as long.
         self._impossible_hash = b"$2b$%02d$" % cost + b"." * 53
+        self._secret = secrets.token_bytes(32)
+        #: Both by a login's digest.
+        self._comparisons: dict[bytes, _Comparison] = {}
+        self._right: set[bytes] = set()
 
     async def hashed(self, password: str, flow: Flow) -> bytes:
         """Return the hash of a new password.
@@ -68,8 +92,10 @@ class Passwords:
             raise PasswordTooLongError
         return await self._run(flow, lambda: _hash(data, self._cost))
 
-    async def matches(self, password: str, password_hash: bytes | None, flow: Flow) -> bool:
-        """Whether a password matches a hash.
+    async def matches(
+        self, name: str, password: str, password_hash: bytes | None, host: bytes, *, may_share: bool = True
+    ) -> bool:
+        """Whether a user's password matches a hash.  Unless it ``may_share``, it gets its own comparison.
 
         Without a hash the result is False, but takes as long as any other.  Otherwise the time would reveal
         whether a user exists.
@@ -77,11 +103,40 @@ class Passwords:
         Raises:
             TooManyRequestsError: Too many passwords are waiting already.
         """
-        data = password.encode()
-        if password_hash is None:
-            await self._run(flow, lambda: _matches(data, self._impossible_hash))
-            return False
-        return await self._run(flow, lambda: _matches(data, password_hash))
+        data, stored = password.encode(), self._impossible_hash if password_hash is None else password_hash
+        if not may_share:
+            return await self._compare(name, data, stored, host)
+        login = b"".join(b"%d:%b" % (len(part), part) for part in (name.encode(), stored, data))
+        digest = hmac.digest(self._secret, login, "sha256")
+        if digest in self._right:
+            return True
+        if digest not in self._comparisons:
+            self._comparisons[digest] = _Comparison(
+                asyncio.create_task(self._compare(name, data, stored, host))
+            )
+        comparison = self._comparisons[digest]
+        comparison.waiters += 1
+        try:
+            await asyncio.wait([comparison.task])
+        finally:
+            comparison.waiters -= 1
+            if not comparison.waiters:
+                comparison.task.cancel()
+            if (comparison.task.done() or not comparison.waiters) and self._comparisons.get(
+                digest
+            ) is comparison:
+                del self._comparisons[digest]
+        if comparison.task.result() and digest not in self._right:
+            self._right.add(digest)
+            asyncio.get_running_loop().call_later(REMEMBER_S, self._right.discard, digest)
+        return comparison.task.result()
+
+    async def _compare(self, name: str, password: bytes, password_hash: bytes, host: bytes) -> bool:
+        # Nobody is logged in yet, so all names from one host split its share.  Root gets a separate one.
+        flow = Flow(host + b" root" if name == ROOT else host, name)
+        is_same = await self._run(flow, lambda: _matches(password, password_hash))
+        self._pay(host, self._cost_us)
+        return is_same
 
     def close(self) -> None:
         """Accept no more work; calls that wait fail with ``StoppedError``."""

@@ -192,7 +192,7 @@ class Call(Stream):
 
     def refuse(self, reason: str) -> None:
         if not self.is_over:
-            self._send_status(StatusCode.RESOURCE_EXHAUSTED, reason)
+            self._send_status(StatusCode.UNAVAILABLE, reason)  # so that a client resumes its watches
             self.cancelled()
 
     def discard(self) -> None:
