@@ -4,7 +4,7 @@ Such a part has only the packed revisions of its records.  gRPC needs a message'
 looks at all records before ``read`` returns them.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
@@ -82,6 +82,9 @@ class Records:
             raise CompactedError
         return record
 
+    def prefetch(self, versions: Iterable[int]) -> Prefetch:
+        return self._view.plan_prefetch(map(key_of, versions))
+
     def without_value(self, packed: int) -> bytes:
         """Like ``read``.  It reads a large value only if a compaction has deleted the record since."""
         pair = parse_record(self.engine.outline(key_of(packed))[0] or self.read(packed))
@@ -123,7 +126,7 @@ class Batches:
         if records:
             self._record_bytes = max(size_bytes // len(records), _LEAST_RECORD_BYTES)
         is_cold = len(records) < len(some) and size_bytes <= room_bytes
-        self.prefetch = source.engine.plan_prefetch(map(key_of, some[len(records) :])) if is_cold else None
+        self.prefetch = source.prefetch(some[len(records) :]) if is_cold else None
         return records
 
 
@@ -218,8 +221,8 @@ class StoredEvents:
                 event = _event(records, packed, previous, may_wait=False)
                 if not event:
                     versions = chain.from_iterable(events[at:])
-                    yield records.engine.plan_prefetch(
-                        key_of(version) for version in versions if version and not is_tombstone(version)
+                    yield records.prefetch(
+                        version for version in versions if version and not is_tombstone(version)
                     )
                 yield event or _event(records, packed, previous, may_wait=True)
 

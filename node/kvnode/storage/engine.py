@@ -135,6 +135,9 @@ class RevisionsView(ReadView, Protocol):
         ``references`` saves look-ups: for each key, what ``Engine.with_value`` would take, or ``b""``.
         """
 
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
+        """Return a prefetch for the large values of the first keys."""
+
     def sizes(self, keys: list[bytes]) -> list[int]:
         """Return the sizes of these revisions' records without reading large values; 0 for a missing one."""
 
@@ -206,9 +209,6 @@ class Engine(RevisionsView, Protocol):
 
     def count_located(self, keys: list[bytes]) -> int:
         """Return how many of these revisions need no look-up, because a list has read them before."""
-
-    def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
-        """Return a prefetch for the large values of the first keys."""
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         """Read up to this much into the kernel's cache: first the records, then the newest large values."""

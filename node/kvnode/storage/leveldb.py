@@ -20,17 +20,17 @@ import os
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice, pairwise
+from itertools import pairwise
 from pathlib import Path
 from time import perf_counter, sleep
 from typing import Any, Final
 
 from kvnode.base.steps import Steps
-from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
+from kvnode.storage.engine import PREFETCH_RECORDS
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
@@ -355,11 +355,6 @@ class LevelDbEngine(LevelDbView):
 
     def count_located(self, keys: list[bytes]) -> int:
         return sum(map(self._values.located.__contains__, keys))
-
-    def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
-        with self._in_use:
-            stored = [(key, self._stored(key) or b"") for key in islice(keys, PREFETCH_RECORDS)]
-        return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         tables = sorted(map(str, Path(self.path).glob("*.ldb")), reverse=True)

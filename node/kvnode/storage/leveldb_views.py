@@ -8,12 +8,12 @@ throughout.
 """
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice, repeat
 from typing import Any, Final, NoReturn
 
-from kvnode.storage.engine import Prefetch, Reading
+from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch, Reading
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
@@ -159,6 +159,11 @@ class LevelDbView:
             ):
                 return records[:at]
         return records
+
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
+        with self._in_use:
+            stored = [(key, self._stored(key) or b"") for key in islice(keys, PREFETCH_RECORDS)]
+        return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
     def sizes(self, keys: list[bytes]) -> list[int]:
         """See ``RevisionsView``."""

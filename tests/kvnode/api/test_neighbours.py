@@ -26,7 +26,7 @@ from kvnode.pb import rpc_pb2 as pb
 from kvnode.raft.messages import Propose
 from kvnode.read import range_read
 from kvnode.server import peer_side
-from kvnode.server.errors import OverloadedError, TooManyRequestsError
+from kvnode.server.errors import OverloadedError
 from kvnode.server.member import Member
 from kvnode.status import KvError
 from kvtest.members.local_member import local_config

@@ -127,6 +127,9 @@ class _View:
             room_bytes -= len(records[-1])
         return records
 
+    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
+        return lambda: None
+
     def sizes(self, keys: list[bytes]) -> list[int]:
         return [len(self.get(key) or b"") for key in keys]
 
@@ -269,9 +272,6 @@ class MemoryEngine(_View):
 
     def count_located(self, keys: list[bytes]) -> int:
         return 0
-
-    def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
-        return lambda: None
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         yield from ()
