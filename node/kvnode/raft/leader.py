@@ -20,7 +20,6 @@ from kvnode.raft.messages import (
 )
 from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.quorum import majority
-from kvnode.raft.read_rounds import ReadRequest
 from kvnode.raft.replication import broadcast_heartbeat, flush, maybe_commit, send_append
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import NO_MEMBER, ConfChange, Entry, EntryKind, MemberId, encode_conf_change
@@ -46,7 +45,7 @@ def step(state: RaftState, message: Message) -> None:
         _handle_heartbeat_response(state, message)
     elif isinstance(message, ReadIndexRequest):
         _record_waiting_client(state, message.from_id, state.log.commit_index)
-        read_index.start(state, ReadRequest(message.from_id, message.context))
+        read_index.serve(state, message)
     elif isinstance(message, Propose | ProposeConfChange):
         _handle_proposal(state, message)
     elif isinstance(message, TransferLeader):

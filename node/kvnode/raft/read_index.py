@@ -1,12 +1,13 @@
 """ReadIndex on leader and followers (Raft thesis 6.4).  ``read_rounds`` keeps the pending reads."""
 
 from kvnode.raft.messages import ReadIndexRequest, ReadIndexResponse
+from kvnode.raft.quorum import majority
 from kvnode.raft.read_rounds import ReadRequest
 from kvnode.raft.ready import ReadState, Role
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import NO_MEMBER, MemberId
 
-__all__ = ["confirm", "release", "request", "start", "start_waiting"]
+__all__ = ["confirm", "release", "request", "serve", "start", "start_waiting"]
 
 
 def request(state: RaftState, context: bytes) -> None:
@@ -15,6 +16,38 @@ def request(state: RaftState, context: bytes) -> None:
         start(state, ReadRequest(state.member_id, context))
     elif state.leader_id != NO_MEMBER:
         state.messages.append(ReadIndexRequest(state.member_id, state.leader_id, state.term, context))
+
+
+def serve(state: RaftState, message: ReadIndexRequest) -> None:
+    """Handle another member's request on the leader."""
+    if _proves_quorum(state, message):
+        index = state.log.commit_index
+        state.messages.append(
+            ReadIndexResponse(state.member_id, message.from_id, state.term, index, message.context)
+        )
+    else:
+        start(state, ReadRequest(message.from_id, message.context))
+
+
+def _proves_quorum(state: RaftState, message: ReadIndexRequest) -> bool:
+    """Whether a request needs no round of heartbeats, which saves one of a read's two round trips.
+
+    A round shows that each member of a majority was still in this term at some time after the read began.
+    So no later leader was elected before the read, and this one knows every write that was acknowledged.
+
+    A member sends a request only after its reads have begun, and forwards nobody else's.  So the request
+    shows the same of its sender as the response to a heartbeat would, however late it arrives.  The leader
+    is in this term now.  If these two are a majority, a round could show no more.  A pending change of the
+    membership makes no difference, because a round counts the same voters.
+    """
+    tracker = state.tracker
+    return (
+        message.term == state.term
+        and tracker.is_voter(message.from_id)
+        and tracker.is_voter(state.member_id)
+        and majority(len(tracker.conf_state.voters)) <= 2
+        and state.committed_in_term()  # see ``start``
+    )
 
 
 def start(state: RaftState, read: ReadRequest) -> None:

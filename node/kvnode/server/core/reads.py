@@ -25,6 +25,10 @@ _Batch = list[tuple[float, ReadDone]]
 
 #: Repeat a round that is not answered in this time, because a message or the leader was lost.
 RETRY_S = 0.5
+#: If a round takes longer than this, later reads get their own, up to ``MAX_ROUNDS`` at once.  Otherwise
+#: reads across a distance would wait for one and a half rounds.
+OVERLAP_S = 0.01
+MAX_ROUNDS = 16
 
 
 class Reads:
@@ -100,9 +104,11 @@ class Reads:
     def next_context(self, now_s: float) -> bytes | None:
         """Start a round if one is due.  Return its context, or None."""
         if self._asked:
-            if now_s - self._asked_s < RETRY_S:
+            waited_s = now_s - self._asked_s
+            if waited_s >= RETRY_S:
+                self.slow += 1
+            elif not self._arrived or waited_s < OVERLAP_S or len(self._rounds) >= MAX_ROUNDS:
                 return None
-            self.slow += 1
         elif not self._arrived:
             return None
         return self._begin(now_s)
