@@ -216,14 +216,11 @@ class Engine(RevisionsView, Protocol):
     def unmap_idle(self) -> Steps[None]:
         """Unmap the files that lists have mapped and no longer need.  Call this every few seconds."""
 
-    def free_space(
-        self, *, values_only: bool = False, limit_bytes: int = 0, last_revision: int = 0
-    ) -> Steps[bool]:
+    def free_space(self, *, values_only: bool = False, last_revision: int = 0) -> Steps[bool]:
         """Give the space of some deleted records back, in steps.  Return whether there were any.
 
         ``values_only`` is for a defragmentation: free only large values, which ``compact_range`` doesn't, and
-        spare no effort for that.  ``limit_bytes`` is the size that the state should stay below, if any.
-        Files that were begun after ``last_revision``, if that is given, are left alone.
+        spare no effort for that.  Files that were begun after ``last_revision``, if given, are left alone.
         """
 
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:

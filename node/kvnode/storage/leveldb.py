@@ -36,7 +36,6 @@ from kvnode.storage.errors import (
     StorageCorruptError,
     error_for,
 )
-from kvnode.storage.file_systems import BLOCK_BYTES
 from kvnode.storage.garbage import BUCKET_REVISIONS, Part, parts_to_rewrite
 from kvnode.storage.keyspace import split_revision_key
 from kvnode.storage.leveldb_binding import plyvel
@@ -55,8 +54,6 @@ from kvnode.storage.value_space import (
     check_files,
     files_to_check,
     files_to_move,
-    files_with_excess,
-    short_room_bytes,
 )
 from kvnode.storage.values import SegmentedLog, ValueFile, ValueFiles, counted_bytes
 
@@ -363,12 +360,10 @@ class LevelDbEngine(LevelDbView):
     def unmap_idle(self) -> Steps[None]:
         return self._values.mapped.unmap_idle()
 
-    def free_space(
-        self, *, values_only: bool = False, limit_bytes: int = 0, last_revision: int = 0
-    ) -> Steps[bool]:
+    def free_space(self, *, values_only: bool = False, last_revision: int = 0) -> Steps[bool]:
         # The values come first: no batch may be open when that work begins.
         had_values = yield from self._check_values(values_only, last_revision or sys.maxsize)
-        had_moves = yield from self._move_values(values_only, limit_bytes, last_revision or sys.maxsize)
+        had_moves = yield from self._move_values(values_only, last_revision or sys.maxsize)
         had_values = had_values or had_moves
         if values_only:
             return had_values
@@ -426,14 +421,11 @@ class LevelDbEngine(LevelDbView):
         self._reader.close()  # a deleted file keeps its space for as long as it is open
         return True
 
-    def _move_values(self, is_thorough: bool, limit_bytes: int, last_revision: int) -> Steps[bool]:
+    def _move_values(self, is_thorough: bool, last_revision: int) -> Steps[bool]:
         """Write the values of some files into LevelDB.  The next check frees their space."""
         with self._in_use:
             table_bytes = self._db.approximate_size(b"", _AFTER_ALL_KEYS)
-        room_bytes = short_room_bytes(self._values, table_bytes, limit_bytes or sys.maxsize)
-        self._values.takes_short = room_bytes > 0
-        emptied = files_to_move(self._values, table_bytes, is_thorough, last_revision)
-        files = emptied or files_with_excess(self._values, room_bytes, last_revision)
+        files = files_to_move(self._values, table_bytes, is_thorough, last_revision)
         if not files:
             return False
         view = self.snapshot()
@@ -445,7 +437,7 @@ class LevelDbEngine(LevelDbView):
                 found: list[Extent] = []
                 yield partial(references.collect, file.number, *self._values.range_of(file), found)
                 file.size_bytes = 0
-                yield from self._move([each for each in found if emptied or each[2] < BLOCK_BYTES])
+                yield from self._move(found)
         finally:
             view.close()
             for file in files:

@@ -6,10 +6,6 @@ live value.  To get rid of both, a file's values move into LevelDB, and the file
 
 Moves cost writes, and most values die soon anyway.  So the limits apply to all files together, and only the
 emptiest ones move.
-
-Version 0.4.0 counts waste against the quota, and can't free it.  It avoids most waste by keeping *short*
-values, of less than a block, in LevelDB.  After a rollback, all their space here may turn into waste.  So
-they stay in files only as far as the quota has room for that.
 """
 
 import os
@@ -31,8 +27,6 @@ __all__ = [
     "check_files",
     "files_to_check",
     "files_to_move",
-    "files_with_excess",
-    "short_room_bytes",
 ]
 
 #: The key of a reference, and the offset and size of its value.
@@ -40,8 +34,6 @@ Extent: TypeAlias = tuple[bytes, int, int]
 
 #: This many dead bytes are always allowed, unless the disk is short of space.  Not ``Final``, for tests.
 SPARE_BYTES = 32 << 20
-#: The usual size of the segments that the log still has, which no check has measured.  Not ``Final`` either.
-UNCHECKED_BYTES = 128 << 20
 #: Waste may take the size of the state divided by the first number, and the free space divided by the second.
 _WASTE_PART: Final = 2
 _WASTED_FREE_PART: Final = 4
@@ -145,30 +137,6 @@ def files_to_move(
     return [file for file in files if file in chosen]
 
 
-def short_room_bytes(values: ValueFiles, table_bytes: int, limit_bytes: int) -> int:
-    """Return how much space short values may keep in checked files."""
-    return max(limit_bytes - table_bytes - values.used_bytes - UNCHECKED_BYTES, 0)
-
-
-def files_with_excess(values: ValueFiles, allowed_bytes: int, last_revision: int) -> list[ValueFile]:
-    """Return the next files whose short values should move into LevelDB, oldest first."""
-    files = [
-        file for file in _idle_files(values, last_revision) if file.size_bytes and file.short_space_bytes
-    ]
-    extra_bytes = sum([file.short_space_bytes for file in files]) - allowed_bytes
-    if extra_bytes <= 0:
-        return []
-    room_bytes = shutil.disk_usage(files[0].path).free // _MOVED_FREE_PART
-    chosen: list[ValueFile] = []
-    moved_bytes = 0
-    for file in files:
-        is_due = moved_bytes < min(extra_bytes, _MOVED_BYTES)
-        if is_due and moved_bytes + file.short_space_bytes <= room_bytes and _is_unshared(values, file):
-            chosen.append(file)
-            moved_bytes += file.short_space_bytes
-    return chosen
-
-
 def _idle_files(values: ValueFiles, last_revision: int) -> list[ValueFile]:
     """Return the files that nobody is working on, and that begin no later than ``last_revision``."""
     return [file for file in values.files if file.revision <= last_revision and not file.is_busy]
@@ -199,10 +167,6 @@ def _free_unused(file: ValueFile, found: list[Extent], has_holes: bool) -> None:
                 raise
         file.space_bytes = os.fstat(opened.fileno()).st_blocks * 512 if has_holes else size_bytes
         file.size_bytes = size_bytes
-    sizes = [size for _, _, size in found if size >= BLOCK_BYTES]
-    # A short value touches at most two blocks.
-    touched_bytes = 2 * BLOCK_BYTES * (len(found) - len(sizes))
-    file.short_space_bytes = min(touched_bytes, max(file.space_bytes - sum(sizes), 0))
 
 
 def _punch_between(descriptor: int, kept: list[tuple[int, int]]) -> None:

@@ -108,7 +108,6 @@ class ValueFile:
         "path",
         "released_bytes",
         "revision",
-        "short_space_bytes",
         "size_bytes",
         "space_bytes",
         "used_bytes",
@@ -121,8 +120,6 @@ class ValueFile:
         self.revision = revision
         #: Size of the file and its space on disk at the last check; 0 until this process has checked it.
         self.size_bytes = self.space_bytes = 0
-        #: How much of that space values shorter than a block may be keeping.
-        self.short_space_bytes = 0
         #: The ``counted_bytes`` of its live values, and of those deleted since that check.  Values from
         #: before the start count only once it is checked.
         self.used_bytes = self.released_bytes = 0
@@ -146,8 +143,6 @@ class ValueFiles:
         self.has_holes = not keeps_punched_space(state)
         #: Whether new values may stay in the log.
         self._can_refer = log is not None and self.has_holes and can_punch_holes(state)
-        #: Whether that also goes for values shorter than a block; see ``value_space``.
-        self.takes_short = True
         self._by_number: dict[int, ValueFile] = {}
         #: The files in order, and the key of each one's first reference.
         self.files: list[ValueFile] = []
@@ -280,7 +275,7 @@ class ValueFiles:
         Return it unchanged if the value is not in the current log entry, or if the entry is in an older
         segment than the newest linked one, which happens only after the log has moved it.
         """
-        found = self._find(value) if self.takes_short or len(value) >= BLOCK_BYTES else -1
+        found = self._find(value)
         if found < 0 or self._log is None:
             return record
         if self._location is None:
@@ -314,7 +309,6 @@ class ValueFiles:
             stored.append((key, with_reference(record, value, at, file.number, file.size_bytes)))
             file.size_bytes = file.space_bytes = file.size_bytes + len(value)
             file.used_bytes += counted_bytes(len(value))
-            file.short_space_bytes += len(value) if len(value) < BLOCK_BYTES else 0
             added.setdefault(file.path, []).append(value)
         for path, values in added.items():
             with open(path, "ab", opener=partial(os.open, mode=0o600)) as opened:

@@ -245,8 +245,8 @@ async def test_a_password_that_changes_while_it_is_compared_is_compared_again(
     matches = Passwords.matches
     rounds: list[bool] = []
 
-    async def slow(passwords: Passwords, password: str, password_hash: bytes | None, flow: Flow) -> bool:
-        result = await matches(passwords, password, password_hash, flow)
+    async def slow(*login, **options) -> bool:
+        result = await matches(*login, **options)
         rounds.append(result)
         if len(rounds) == 1:
             # The password changes between the comparison and the token.
@@ -267,8 +267,8 @@ async def test_a_change_of_other_users_during_a_login_only_repeats_the_compariso
     matches = Passwords.matches
     rounds: list[bool] = []
 
-    async def slow(passwords: Passwords, password: str, password_hash: bytes | None, flow: Flow) -> bool:
-        rounds.append(await matches(passwords, password, password_hash, flow))
+    async def slow(*login, **options) -> bool:
+        rounds.append(await matches(*login, **options))
         if len(rounds) == 1:
             request = pb.AuthRoleAddRequest(name="meanwhile")
             member.member.propose(

@@ -222,3 +222,20 @@ def test_only_reads_from_before_the_question_are_answered_early():
     reads.answer_early(held)
     assert outcomes.results[2:] == [("users", None), ("later", None)]
     assert not len(reads)
+
+
+def test_slow_rounds_overlap_up_to_a_limit():
+    reads, answered = Reads(1, 1, timeout_s=7), []
+
+    def ask(now_s):
+        reads.add(lambda _: answered.append(now_s), now_s)
+        return reads.next_context(now_s)
+
+    first, too_soon, second = ask(1), ask(1.001), ask(1.02)
+    assert too_soon is None
+    assert sum(ask(1.04 + number * 0.02) is not None for number in range(20)) == 14
+    for context, expected in (first, [1]), (second, [1, 1.001, 1.02]):
+        reads.confirmed(5, context)
+        reads.applied(5)
+        assert answered == expected
+    assert reads.slow == 0

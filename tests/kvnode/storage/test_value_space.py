@@ -85,40 +85,6 @@ def test_a_defragmentation_ends_although_each_round_finds_new_files(twins):
     twins.check()
 
 
-@pytest.mark.parametrize("limit_bytes", [100_000, 1_500_000, 5_000_000])
-def test_waste_stays_within_the_quota_because_a_rollback_counts_it(twins, monkeypatch, limit_bytes):
-    monkeypatch.setattr(value_space, "UNCHECKED_BYTES", 0)
-    live_bytes = churn(twins, 1000, 4)
-    twins.member.state.compact_range()
-    _, before_bytes = size_and_space(twins)
-    twins.free_space(limit_bytes=limit_bytes)
-    room_bytes = max(limit_bytes - live_bytes, 0)
-    assert (
-        0.7 * min(room_bytes, before_bytes)
-        <= size_and_space(twins)[1]
-        <= room_bytes + 4 * SEGMENT_BYTES * bool(room_bytes)
-    )
-    twins.check()
-
-
-def test_near_the_quota_only_short_values_go_into_leveldb(twins):
-    for _ in range(2):
-        for number in range(20):
-            twins.feed(
-                *(
-                    rpc.PutRequest(key=b"%d/%d" % (size, number), value=random.Random(size).randbytes(size))
-                    for size in (900, 9000)
-                )
-            )
-        twins.compact()
-        twins.free_space(limit_bytes=1)
-    found = {
-        (size // 900, len(outline) == size) for _, outline, size in twins.member.state.outlines(b"r", b"s")
-    }
-    assert found == {(0, True), (1, True), (10, False)}
-    twins.check()
-
-
 def test_a_copy_without_holes_takes_no_more_quota_and_gets_them_back(twins, tmp_path):
     churn(twins, 10_000, 6)
     before_bytes, (_, space_bytes) = twins.member.state.approximate_size_bytes(), size_and_space(twins)

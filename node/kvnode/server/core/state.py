@@ -32,8 +32,6 @@ OWN_RECORDS_BYTES: Final = 1024
 
 #: Pause between two looks for space to free, because each one syncs, and a running compaction keeps deleting.
 FREE_PAUSE_S = 0.1
-#: Above this part of the quota, version 0.4.0 may compact its history.  A rollback must not cause that.
-UNCROWDED_PART = 0.7
 
 #: How long a measured size of the state database is reused.
 SIZE_AGE_S: Final = 1.0
@@ -264,10 +262,7 @@ class State:
 
     def _freeing(self, values_only: bool, last_revision: int) -> Steps[None]:
         engine = self.applier.engine
-        limit_bytes = int((self.quota_bytes or 0) * UNCROWDED_PART)
-        steps = engine.free_space(
-            values_only=values_only, limit_bytes=limit_bytes, last_revision=last_revision
-        )
+        steps = engine.free_space(values_only=values_only, last_revision=last_revision)
         with closing(steps):
             for step in steps:
                 yield step

@@ -282,9 +282,7 @@ class MemoryEngine(_View):
     def note_synced(self) -> None:
         pass
 
-    def free_space(
-        self, *, values_only: bool = False, limit_bytes: int = 0, last_revision: int = 0
-    ) -> Steps[bool]:
+    def free_space(self, *, values_only: bool = False, last_revision: int = 0) -> Steps[bool]:
         yield from ()
         return False
 
