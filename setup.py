@@ -58,7 +58,8 @@ server/core/long_deletions server/core/stamper server/tokens apply/permissions a
 auth/store rpc/held rpc/sockets server/state_budget server/unapplied
 server/peer_side server/upkeep/log_compaction storage/keyspace storage/leveldb storage/leveldb_errors
 storage/leveldb_views storage/log_store storage/references storage/seal storage/value_reader
-storage/value_space storage/values storage/wal storage/wal_format storage/wal_recovery transport/codec
+storage/located storage/value_space
+storage/values storage/wal storage/wal_format storage/wal_recovery transport/codec
 transport/connection transport/frames transport/link transport/listener transport/peers
 """.split()  # noqa: SIM905 - shorter than a list
 

@@ -18,13 +18,13 @@ from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
 from kvnode.storage.references import Record
 
-__all__ = ["LOCATED_RECORDS", "Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate"]
+__all__ = ["Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate", "records_ahead"]
 
 #: A step of ``measure`` looks up this many records, which takes about a millisecond.
 STEP_RECORDS: Final = 100
 #: Reading a record takes at least as long as copying this many bytes.
 _LEAST_RECORD_BYTES: Final = 512
-#: A list looks this many records ahead; see ``locate``.  Not ``Final``, so that tests can have few.
+#: A list looks at most this many records ahead.  Not ``Final``, so that tests can have few.
 LOCATED_RECORDS = 32_768
 #: A step of ``locate`` sorts or looks up this many records.
 _STEP_SORTED: Final = 4096
@@ -42,6 +42,11 @@ def is_scattered(versions: Sequence[int]) -> bool:
     return (max(versions) - min(versions)) >> MAIN_SHIFT > _NEAR_REVISIONS * len(versions)
 
 
+def records_ahead(engine: Engine) -> int:
+    """Return how many records a list should ``locate`` at a time.  More would push each other out."""
+    return min(max(engine.located.capacity, _STEP_LOCATED), LOCATED_RECORDS)
+
+
 def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
     """Find the large values that a list will need, in order of revision.
 
@@ -49,7 +54,7 @@ def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
     After an earlier list, it is faster to look up only the few that have changed since.
     """
     sample = list(versions[:: len(versions) // STEP_RECORDS + 1])
-    if engine.count_located(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
+    if engine.located.count(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
         return
     ordered = versions_of()
     for at in range(0, len(versions), _STEP_SORTED):
@@ -145,10 +150,11 @@ class StoredPairs:
         return self._size_bytes
 
     def measure(self, records: Records) -> Steps[None]:
+        ahead = records_ahead(records.engine)
         # Backwards, so that the first records stay located for ``read``.
-        for first in reversed(range(0, len(self.versions), LOCATED_RECORDS)):
+        for first in reversed(range(0, len(self.versions), ahead)):
             yield from self._locate(records, first)
-            end = min(first + LOCATED_RECORDS, len(self.versions))
+            end = min(first + ahead, len(self.versions))
             for at in range(first, end, STEP_RECORDS):
                 some = self.versions[at : min(at + STEP_RECORDS, end)]
                 if self._keys_only:
@@ -166,18 +172,18 @@ class StoredPairs:
             and not self._keys_only
             and is_scattered(self.versions[first : first + STEP_RECORDS])
         ):
-            yield from locate(records.engine, self.versions[first : first + LOCATED_RECORDS])
+            yield from locate(records.engine, self.versions[first : first + records_ahead(records.engine)])
 
     def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Prefetch]:
         """Yield fields of about ``room_bytes()`` at a time, empty ones to pause, and prefetches."""
         if self._keys_only:
             yield from (encode_repeated(self._tag, [records.without_value(each)]) for each in self.versions)
             return
-        batches, at, located = Batches(), 0, LOCATED_RECORDS
+        batches, at, located = Batches(), 0, records_ahead(records.engine)
         while at < len(self.versions):
             if at >= located:
                 yield from (b"" for _ in self._locate(records, at))
-                located = at + LOCATED_RECORDS
+                located = at + records_ahead(records.engine)
             batch = batches.read(records, self.versions, at, room_bytes())
             at += len(batch)
             fields = encode_repeated(self._tag, batch)

@@ -50,7 +50,7 @@ class LookAhead:
         if _is_located(page, sample):
             return
         limit = page.request.limit
-        self._unread = min(page.count - limit, _PAGES * limit, stored.LOCATED_RECORDS)
+        self._unread = min(page.count - limit, _PAGES * limit, stored.records_ahead(page.view.check().engine))
         ahead = yield from _following(page, self._unread)
         yield from stored.locate(page.view.check().engine, ahead)
 
@@ -66,7 +66,7 @@ def _has_scattered_references(page: RangeRead) -> bool:
 
 def _is_located(page: RangeRead, versions: Versions) -> bool:
     keys = keys_of(list(versions[:_SAMPLED_PAIRS]))
-    return 2 * page.view.check().engine.count_located(keys) > len(keys)
+    return 2 * page.view.check().engine.located.count(keys) > len(keys)
 
 
 def _following(page: RangeRead, keys: int) -> Steps[Versions]:

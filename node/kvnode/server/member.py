@@ -130,7 +130,13 @@ class Member:
         self.quota_compaction = QuotaCompaction(config, consensus, state, self.disk, stats, memory.state)
         self.quotas = Quotas(consensus, state, self.clock.now_ms)
         self._state_memory = StateMemory(
-            state, transport, calls, jobs, memory, is_new_cluster=is_of_new_cluster(data.path)
+            state,
+            transport,
+            calls,
+            jobs,
+            memory,
+            lambda: data.state_path(opened.log.state_generation),
+            is_new_cluster=is_of_new_cluster(data.path),
         )
         self._saved_index = SavedIndex(config, data, opened.log, state)
         self.db_file = DbFile(config, identity, state, self.snapshots, jobs, stats)

@@ -31,7 +31,10 @@ class Plan(NamedTuple):
     kernel: int
     #: See ``_BUFFERS``.  LevelDB reads their size, and that of its cache, only when it opens.
     buffers: int
+    #: Small, because LevelDB maps its tables, and caches only compressed blocks, which we don't write.
     block_cache: int
+    #: See ``storage.located``.
+    located: int
     #: Clients always have this, and borrow what the data doesn't need.
     clients: int
     #: For those who add little, once ``data`` is full.  Until then, ``mvcc.busy_keys`` has its cache here.
@@ -97,11 +100,13 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
     """
     inherited_bytes = max(0, min(inherited_bytes, limit_bytes - _SMALL_LIMIT_BYTES))
     part, margin = limit_bytes // _PARTS, (limit_bytes - inherited_bytes) // _PARTS
+    caches = min(part, 32 * _MIB)
     shares = Plan(
         program=0,
         kernel=margin + min(2 * margin, 32 * _MIB) + inherited_bytes // _PAGES_PER_TABLE,
         buffers=_BUFFERS * min(part, 8 * _MIB),
-        block_cache=min(part, 32 * _MIB),
+        block_cache=caches // 8,
+        located=caches - caches // 8,
         clients=5 * margin,
         spare=2 * margin,
         data=8 * part,  # at least, even if the program's row then is too small

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Protocol, TypeAlias
 
 from kvnode.base.steps import Steps
+from kvnode.storage.located import LocatedRecords
 from kvnode.storage.references import Record
 
 __all__ = [
@@ -207,8 +208,9 @@ class Engine(RevisionsView, Protocol):
         engine does nothing, because the list may go on in the one that has replaced it.
         """
 
-    def count_located(self, keys: list[bytes]) -> int:
-        """Return how many of these revisions need no look-up, because a list has read them before."""
+    @property
+    def located(self) -> LocatedRecords:
+        """What ``locate`` and earlier lists have looked up."""
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         """Read up to this much into the kernel's cache: first the records, then the newest large values."""

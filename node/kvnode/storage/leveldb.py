@@ -45,6 +45,7 @@ from kvnode.storage.leveldb_info import InfoLog
 from kvnode.storage.leveldb_recovery import recover
 from kvnode.storage.leveldb_sync import LogSyncer
 from kvnode.storage.leveldb_views import InUse, LevelDbSnapshot, LevelDbView
+from kvnode.storage.located import LocatedRecords
 from kvnode.storage.page_cache import warm
 from kvnode.storage.references import is_reference, without_value
 from kvnode.storage.seal import discard_unsealed, read_seal
@@ -263,7 +264,7 @@ class LevelDbEngine(LevelDbView):
                 self._failure = text_of(error)
                 raise storage_error(self.path, error) from error
         if batch.deleted_from or batch.garbage_bytes:
-            self._values.forget_located(batch.released)
+            self._values.located.forget(batch.released)
             self._garbage_bytes.update(batch.garbage_bytes)
             self._deleted_at = self._values.note_deletions(batch.deleted_from)
         if sync:
@@ -348,10 +349,11 @@ class LevelDbEngine(LevelDbView):
         records = [b""] * len(keys)
         self._add_neighbours(keys, records, room_bytes, True)
         for at in range(len(keys)):
-            self._values.keep_located(keys[at], records[at])
+            self._values.located.keep(keys[at], records[at])
 
-    def count_located(self, keys: list[bytes]) -> int:
-        return sum(map(self._values.located.__contains__, keys))
+    @property
+    def located(self) -> LocatedRecords:
+        return self._values.located
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         tables = sorted(map(str, Path(self.path).glob("*.ldb")), reverse=True)

@@ -139,7 +139,7 @@ class LevelDbView:
             if not stored:
                 stored = self._stored(key) or b""
                 if is_current:
-                    self._values.keep_located(key, stored)
+                    self._values.located.keep(key, stored)
             if is_reference(key, stored):
                 split = SplitRecord(stored)
                 large.append(split)
@@ -177,13 +177,13 @@ class LevelDbView:
                 if not record:
                     record = self._stored(key) or b""
                     if is_current:  # the list will read it next
-                        self._values.keep_located(key, record)
+                        self._values.located.keep(key, record)
                 sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
 
     def _located(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
         """Return the known references, or ``b""``.  A closed snapshot gets none, so that its reads fail."""
-        return list(map(self._values.located.get, keys, references or repeat(b"")))
+        return list(map(self._values.located.records.get, keys, references or repeat(b"")))
 
     def _add_neighbours(
         self, keys: list[bytes], records: list[bytes], room_bytes: int, is_dense: bool = False

@@ -39,9 +39,10 @@ from kvnode.storage.engine import Prefetch, Reading
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.file_systems import BLOCK_BYTES, can_punch_holes, keeps_punched_space
 from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_key
+from kvnode.storage.located import LocatedRecords
 from kvnode.storage.mapped_files import MappedFiles
 from kvnode.storage.page_cache import FileRange, drop_from_cache, prefetch
-from kvnode.storage.references import REFERENCE, is_put_key, is_reference, place_of, with_reference
+from kvnode.storage.references import REFERENCE, is_put_key, place_of, with_reference
 from kvnode.system import sync_data
 
 __all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "counted_bytes"]
@@ -53,11 +54,6 @@ LARGE_BYTES: Final = 400
 VALUES: Final = "values"
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})")
-#: At most this many references stay located, of at most this size.  With usual keys, they take 10 MiB.
-_LOCATED_RECORDS: Final = 40_000
-_LOCATED_RECORD_BYTES: Final = 300
-#: So many are forgotten together, because it takes long to find the oldest after many deletions.
-_FORGOTTEN_RECORDS: Final = 1000
 #: To find a value in its entry, search for its first bytes.  Give up after this many wrong places.
 _PROBE_BYTES: Final = 32
 _MAX_TRIES: Final = 8
@@ -147,8 +143,7 @@ class ValueFiles:
         #: The files in order, and the key of each one's first reference.
         self.files: list[ValueFile] = []
         self._first_keys: list[bytes] = []
-        #: References by key that lists have looked up, oldest first.  None of them is deleted.
-        self.located: dict[bytes, bytes] = {}
+        self.located = LocatedRecords()
         self.mapped = MappedFiles()
         self._has_unsynced = False
         #: Numbers the readings and deletions, to tell which came first.
@@ -221,17 +216,6 @@ class ValueFiles:
         if file is None:
             raise StorageCorruptError(self._directory, f"segment {number} is missing")
         return file.path
-
-    def keep_located(self, key: bytes, record: bytes) -> None:
-        """Remember a current record for all lists, if it is a reference."""
-        if len(record) <= _LOCATED_RECORD_BYTES and is_reference(key, record):
-            if len(self.located) >= _LOCATED_RECORDS:
-                self.forget_located(list(itertools.islice(self.located, _FORGOTTEN_RECORDS)))
-            self.located[key] = record
-
-    def forget_located(self, keys: list[bytes]) -> None:
-        for key in keys:
-            self.located.pop(key, None)
 
     def plan_prefetch(self, references: list[bytes], ahead_bytes: int = 0) -> Prefetch:
         """Return a call that reads these values into the kernel's cache, up to ``_PREFETCH_BYTES``.

@@ -60,7 +60,7 @@ async def test_lists_that_look_ahead_are_complete(tmp_path: Path, monkeypatch: p
             assert max(looks) == 40
             monkeypatch.setattr(long_ranges, "FROM_DISK_BYTES", 1 << 30)
             monkeypatch.setattr(stored, "LOCATED_RECORDS", 1000)
-            engine._values.located.clear()
+            engine.located.forget(list(engine.located.records))
             for expected_looks in [KEYS + 1 - 50], []:  # the second list finds them located
                 looks.clear()
                 revision = pieces[-1].header.revision

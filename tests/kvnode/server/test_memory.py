@@ -2,11 +2,11 @@
 
 import pytest
 from kvnode.server import memory, memory_limit
+from kvnode.server.effective_plan import EffectivePlan, Measurements, effective_plan
 from kvnode.server.memory import MemoryBudget, MemoryBudgetError
 from kvnode.server.memory_ledger import Ledger
 from kvnode.server.memory_limit import used_bytes
 from kvnode.server.memory_plan import limit_for_data, plan_for
-from kvnode.server.upkeep.state_memory import RealRoom
 
 GIB = 2**30
 
@@ -107,11 +107,15 @@ def test_the_heaviest_gives_way_and_whoever_asks_counts_twice(asker, size_bytes:
 
 def test_a_process_that_keeps_its_size_after_a_deletion_may_use_that_memory_again() -> None:
     plan = plan_for(GIB)
-    room, needed_bytes, used_bytes = RealRoom(plan), plan.warning, plan.crowded + 1000
-    assert room.corrected(needed_bytes, plan.crowded // 2) == plan
-    assert room.corrected(needed_bytes, used_bytes).data == needed_bytes
-    assert room.corrected(needed_bytes * 3 // 4, used_bytes + 1000).data == needed_bytes
-    assert room.corrected(needed_bytes, plan.crowded // 2) == plan
+    effective, needed_bytes, used_bytes = EffectivePlan(plan), plan.warning, plan.crowded + 1000
+    for data, process, expected in (
+        (needed_bytes, plan.crowded // 2, plan.data),
+        (needed_bytes, used_bytes, needed_bytes),
+        (needed_bytes * 3 // 4, used_bytes + 1000, needed_bytes),
+        (needed_bytes, plan.crowded // 2, plan.data),
+    ):
+        effective = effective_plan(effective, Measurements(GIB, data, data, process))
+        assert (effective.plan.data, effective.plan.limit) == (expected, GIB)
 
 
 def test_freed_memory_is_returned_near_the_limit_whenever_the_process_has_grown(monkeypatch) -> None:

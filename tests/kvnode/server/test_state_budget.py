@@ -16,7 +16,7 @@ from kvnode.base.steps import finish
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.view import View
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server import memory, memory_limit
+from kvnode.server import effective_plan, memory, memory_limit
 from kvnode.server.member import Member
 from kvnode.server.upkeep import state_memory
 from kvnode.server.upkeep.quota_compaction import Lack
@@ -85,7 +85,8 @@ async def site(tmp_path, monkeypatch):
     site = Site(tmp_path)
     monkeypatch.setattr(NodeConfig, "request_timeout_s", DEADLINE_S)
     monkeypatch.setattr(memory, "memory_limit_bytes", lambda *_: site.limit_bytes)
-    monkeypatch.setattr(memory, "plan_for", small_plan)
+    for module in memory, effective_plan, state_memory:
+        monkeypatch.setattr(module, "plan_for", small_plan)
     monkeypatch.setattr(memory_limit, "used_bytes", lambda: 0)
     yield site
     await site.stop()
@@ -279,23 +280,39 @@ async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, mo
 
 
 @pytest.mark.parametrize(("row", "is_old", "inherits"), [("capacity", 0, 1), ("data", 1, 1), ("data", 0, 0)])
-async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(
-    site, monkeypatch, row, is_old, inherits
-):
-    monkeypatch.setattr(state_memory, "plan_for", small_plan)
+async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(site, row, is_old, inherits):
     usual = small_plan(LIMIT_BYTES)
     await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
     await site.fill(getattr(usual, row) + 20_000)
     if is_old:
         (site.directory / "new-cluster").resolve().unlink()
+        await site.stop()
+        (site.directory / "state-1/inherited-memory").unlink()
     await site.start()
     assert (await site.flood(lambda number: puts(b"/more/", number)) > 10) == inherits
     await site.ask(pb.CompactionRequest(revision=await site.delete(b"/")))
     await until(lambda: site.budget.plan == usual)
 
 
-async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(site, monkeypatch):
-    monkeypatch.setattr(state_memory, "plan_for", small_plan)
+async def test_a_restart_gives_a_flood_no_more_room_in_an_old_or_restored_store(site):
+    await site.start()
+    (site.directory / "new-cluster").resolve().unlink()
+    await site.flood(lambda number: puts(b"/flood/", number))
+    await site.start()
+    assert site.budget.is_full
+    assert (site.member.memory.inherited_bytes, site.budget.plan) == (0, small_plan(LIMIT_BYTES))
+
+
+async def test_a_store_keeps_its_inherited_room_across_a_restart(site):
+    usual = small_plan(LIMIT_BYTES)
+    await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
+    await site.fill(usual.capacity + 20_000)
+    for _ in range(2):
+        await site.start()
+        assert site.budget.plan.capacity > usual.capacity
+
+
+async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(site):
     usual = small_plan(LIMIT_BYTES)
     await site.start()
     await site.fill(usual.warning + 10_000)

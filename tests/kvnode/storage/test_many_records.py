@@ -57,7 +57,7 @@ def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: 
     key, record = next((key, record) for key in KEYS if len(record := engine.get(key) or b"") > 7000)
     with closing(engine.snapshot()) as older:
         engine.locate(KEYS)
-        assert key in engine._values.located
+        assert key in engine.located.records
         batch = engine.batch()
         outline, size = engine.outline(key)
         batch.delete_record(key, 2, len(outline), size)
@@ -73,32 +73,32 @@ def test_a_closed_view_reads_no_located_record(engine: LevelDbEngine) -> None:
     for view in engine.snapshot(), engine:
         view.close()
         with pytest.raises(StorageClosedError):
-            view.get_many([min(engine._values.located)], NO_LIMIT, 1)
+            view.get_many([min(engine.located.records)], NO_LIMIT, 1)
 
 
 def test_a_closed_engine_locates_nothing(engine: LevelDbEngine) -> None:
     engine.close()
     engine.locate(KEYS)
-    assert not engine._values.located
+    assert not engine.located.records
 
 
 def test_nothing_is_sought_if_the_last_record_is_gone(engine: LevelDbEngine) -> None:
     engine.locate([key for key in KEYS if key <= max(MISSING)])
-    assert not engine._values.located
+    assert not engine.located.records
 
 
 def test_later_lists_find_what_an_earlier_one_has_looked_up(engine: LevelDbEngine) -> None:
     large = [key for key in KEYS if len(engine.get(key) or b"") > LARGE_BYTES]
     for key in KEYS:
         engine.get_many([key], NO_LIMIT, 1)
-    assert engine.count_located(KEYS) == len(large)
+    assert engine.located.count(KEYS) == len(large)
     with closing(engine.snapshot()) as older:
         batch = engine.batch()
         outline, size = engine.outline(large[0])
         batch.delete_record(large[0], 2, len(outline), size)
         engine.write(batch)
         assert all(older.get_many(large, NO_LIMIT, len(large)))
-    assert sorted(engine._values.located) == large[1:]
+    assert sorted(engine.located.records) == large[1:]
 
 
 def test_a_list_from_disk_looks_a_record_up_only_once(engine: LevelDbEngine) -> None:
@@ -106,15 +106,19 @@ def test_a_list_from_disk_looks_a_record_up_only_once(engine: LevelDbEngine) -> 
     with closing(engine.snapshot()) as view:
         for key in KEYS:
             view.sizes([key])
-    assert sorted(engine._values.located) == large
+    assert sorted(engine.located.records) == large
 
 
 def test_the_oldest_located_records_make_room(engine: LevelDbEngine) -> None:
-    engine._values.located.update((b"%d" % number, b"") for number in range(40_000))
     engine.locate(KEYS)
-    assert len(engine._values.located) <= 40_000
-    assert engine.count_located(KEYS)
-    assert (engine.count_located([b"0"]), engine.count_located([b"39999"])) == (0, 1)
+    located, before = engine.located, list(engine.located.records)
+    limit_bytes = located.memory_bytes // 2
+    located.resize(limit_bytes)
+    assert (located.count(before[:1]), located.count(before[-1:])) == (0, 1)
+    engine.locate(KEYS)
+    assert 0.8 * limit_bytes < located.memory_bytes <= limit_bytes
+    located.resize(0)
+    assert (located.records, located.memory_bytes) == ({}, 0)
 
 
 def test_a_damaged_value_among_its_neighbours_is_reported(engine: LevelDbEngine) -> None:
@@ -137,4 +141,4 @@ def test_records_are_located_if_compactions_have_left_nothing_between_them(tmp_p
         engine.load([(key, encode_record(key, 2, 2, 1, bytes(LARGE_BYTES), 0)) for key in keys])
         engine.compact_range()
         engine.locate(keys[::3])
-        assert sorted(engine._values.located) == keys[::3]
+        assert sorted(engine.located.records) == keys[::3]

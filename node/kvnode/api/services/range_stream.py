@@ -167,7 +167,7 @@ class _Cursor:
     def piece(self, pairs: int, room_bytes: int) -> Steps[list[bytes]]:
         """Return the next pairs as fields.  Stop after the one that takes them above ``room_bytes``."""
         if self._is_scattered and not self._ahead and pairs < self.left and not self._member.memory.is_tight:
-            read = self._begin(min(self.left, stored.LOCATED_RECORDS))
+            read = self._begin(min(self.left, stored.records_ahead(self._member.applier.engine)))
             read.leave_on_disk()
             self._ahead = yield from self._advance(read)
             yield from stored.locate(read.view.check().engine, self._ahead)

@@ -6,22 +6,32 @@ The job sleeps while the data has enough memory, until writes may have changed t
 import asyncio
 import logging
 import math
+from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from kvnode.base.beat import on_beat
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.state import State
+from kvnode.server.effective_plan import (
+    EffectivePlan,
+    Measurements,
+    effective_plan,
+    inheritance_at_start,
+    with_data,
+)
 from kvnode.server.jobs import Jobs
 from kvnode.server.loading import too_little_memory
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.memory_plan import Plan, largest_process, plan_for
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError, StatusCode
+from kvnode.storage.inheritance import Inheritance, read_inheritance, write_inheritance
 from kvnode.storage.seal import FIRST_REVISION
 
-__all__ = ["RealRoom", "StateMemory"]
+__all__ = ["StateMemory"]
 
 CHECK_S: Final = 0.2
 #: How often to read the limits and to credit owners, and how often to repeat a warning.
@@ -41,31 +51,8 @@ _OLD_CACHE_BYTES: Final = 64 * 2**20
 log = logging.getLogger(__name__)
 
 
-class RealRoom:
-    """Lowers the data's row if the process is larger than planned, as when its memory is fragmented.
-
-    A process often keeps its size when data is freed, and uses that memory again.  So only a process that
-    *grows* lowers the row.  Otherwise no deletion could end the refusals.
-    """
-
-    def __init__(self, plan: Plan) -> None:
-        self.plan = plan
-        self._data_bytes = plan.data
-        self._tolerated_bytes = plan.crowded
-
-    def corrected(self, needed_bytes: int, used_bytes: int) -> Plan:
-        plan = self.plan
-        if used_bytes > self._tolerated_bytes:
-            self._data_bytes = min(self._data_bytes, needed_bytes)
-            self._tolerated_bytes = used_bytes + plan.spare
-        else:
-            self._data_bytes = max(self._data_bytes, needed_bytes + plan.crowded - used_bytes)
-            self._tolerated_bytes = max(plan.crowded, min(self._tolerated_bytes, used_bytes + plan.spare))
-        return _with_data(plan, self._data_bytes)
-
-
 class StateMemory:
-    """The job of one member."""
+    """Measures one member's memory, applies its ``effective_plan``, and exchanges plans with the others."""
 
     def __init__(
         self,
@@ -74,6 +61,7 @@ class StateMemory:
         calls: Calls,
         jobs: Jobs,
         memory: MemoryBudget,
+        state_path: Callable[[], Path],
         *,
         is_new_cluster: bool,
     ) -> None:
@@ -83,19 +71,25 @@ class StateMemory:
         self._memory = memory
         self._budget = memory.state
         self._now_s = asyncio.get_running_loop().time
-        self._own = memory.data_plan
-        self._real = RealRoom(self._own)
+        self._effective = EffectivePlan(memory.data_plan)
+        self._state_path = state_path
+        self._start_limit_bytes = memory.data_plan.limit
+        self._saved_path, self._saved = state_path(), read_inheritance(state_path())
         #: The plans of the other members, also while they are down.  None for one that is too old to tell.
         self._plans: dict[int, Plan | None] = {}
         self._refreshed_s = self._warned_s = -math.inf
         self._warned = (False, False)
-        self._is_new_cluster = is_new_cluster
-        self._has_opened = False
-        state.applier.store.resize_cache(memory.cache_bytes)
         self._unseen_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         this_scheduler().on_turn = self._trim
         calls.serve(_METHOD, self._answer, needs_leader=False)
+        self._budget.measure()
+        was_guarded = is_new_cluster and state.applier.store.rolling.since_revision <= FIRST_REVISION
+        self._replan(
+            inheritance_at_start(
+                self._saved, self._start_limit_bytes, self._budget.needed_bytes, was_guarded=was_guarded
+            )
+        )
 
     def applied(self, size_bytes: int) -> None:
         """Count entries that were applied."""
@@ -117,6 +111,7 @@ class StateMemory:
                 self._refresh()
             self._measure()
             self._warn()
+            self._save_if_changed()
             # Requests measure too, so a shortage can end during the pause.  That needs one more round.
             was_low = self._budget.is_low or bool(self._memory.inherited_bytes)
             await asyncio.sleep(on_beat(CHECK_S))
@@ -125,7 +120,7 @@ class StateMemory:
 
     def _trim(self) -> None:
         """Long work can free much memory that fits none of its new objects."""
-        self._memory.process.measure(self._real.plan.crowded)
+        self._memory.process.measure(self._memory.data_plan.crowded)
 
     def _refresh(self) -> None:
         self._refreshed_s = self._now_s()
@@ -141,40 +136,53 @@ class StateMemory:
         memory = self._memory
         if memory.follow_limit():
             log.info("the memory limit has changed to %d MiB", memory.container_bytes >> 20)
-            self._take_plan()
+            self._replan()
+            memory.has_changed.set()
 
-    def _inherit(self, told_bytes: int = 0) -> None:
-        """Let a store that opens fuller than a guard allows keep its room, for as long as it needs it.
-
-        ``told_bytes`` is what another member has inherited.
-        """
-        memory, store, needed_bytes = self._memory, self._state.applier.store, self._budget.needed_bytes
-        usual, inherited_bytes = plan_for(memory.data_plan.limit), max(memory.inherited_bytes, told_bytes)
-        if not self._has_opened:
-            self._has_opened = True
-            # Only in a store that always had a guard is a used spare surely the result of a flood.
-            was_guarded = self._is_new_cluster and store.rolling.since_revision <= FIRST_REVISION
-            if needed_bytes > (usual.capacity if was_guarded else usual.data):
-                inherited_bytes = needed_bytes
-        if inherited_bytes and not store.is_unloaded:
-            packed_bytes = store.index.live_bytes + store.index.deleted_bytes + store.pruned_bytes
-            inherited_bytes = min(inherited_bytes, packed_bytes) if needed_bytes > usual.warning else 0
-        if inherited_bytes != memory.inherited_bytes:
-            memory.inherit(inherited_bytes)
-            self._take_plan()
-            self._budget.measure()
-
-    def _take_plan(self) -> None:
-        memory = self._memory
-        self._own, self._real = memory.data_plan, RealRoom(memory.data_plan)
+    def _replan(self, granted_bytes: int = 0) -> int:
+        """Measure, and divide the memory again.  Return the size of the process."""
+        budget, memory, store = self._budget, self._memory, self._state.applier.store
+        budget.measure()
+        # While the data's row is lowered, freed memory that the allocator keeps must not count.
+        is_lowered = self._effective.plan != memory.data_plan
+        used_bytes = memory.process.measure(0 if is_lowered else memory.data_plan.crowded)
+        firm_bytes = used_bytes - store.cache.memory_bytes - store.engine.located.memory_bytes
+        key_bytes = store.index.live_bytes + store.index.deleted_bytes + store.pruned_bytes
+        measured = Measurements(
+            limit=memory.data_plan.limit,
+            data=budget.needed_bytes,
+            keys=None if store.is_unloaded else key_bytes,
+            process=firm_bytes - memory.passing_bytes,
+            granted=granted_bytes,
+        )
+        self._effective = effective_plan(self._effective, measured)
+        if self._effective.inherited_bytes != memory.inherited_bytes:
+            memory.inherit(self._effective.inherited_bytes)
+            memory.has_changed.set()
+            budget.measure()
         self._find_smallest()
-        memory.has_changed.set()
+        memory.lend()
+        # The caches give way to data and clients.
+        room_bytes = max(memory.data_plan.crowded - firm_bytes, 0)
+        store.resize_cache(min(memory.cache_bytes, room_bytes))
+        store.engine.located.resize(min(memory.plan.located, room_bytes - store.cache.limit_bytes))
+        return used_bytes
+
+    def _save_if_changed(self) -> None:
+        # In whole MiB, so that not every deletion causes a write.
+        size_bytes = -(-self._memory.inherited_bytes // 2**20) * 2**20
+        path, inheritance = self._state_path(), Inheritance(self._start_limit_bytes, size_bytes)
+        if (path, inheritance) != (self._saved_path, self._saved):
+            self._saved_path, self._saved = path, inheritance
+            # If this fails, as on a full disk, the next start decides again.
+            self._state.thread.submit(partial(write_inheritance, path, inheritance), lambda _: None)
 
     async def _answer(self, payload: bytes) -> bytes:
         self._follow_limit()
+        plan = self._effective.plan
         if payload != _WITH_ROWS:
-            return b"%d" % self._own.limit
-        return b"%d %d %d" % (self._own.limit, self._own.data, self._memory.inherited_bytes)
+            return b"%d" % plan.limit
+        return b"%d %d %d" % (plan.limit, plan.data, self._memory.inherited_bytes)
 
     async def _ask_all(self) -> None:
         members, since_s = self._state.applier.membership.members, self._transport.connected_since_s
@@ -198,25 +206,17 @@ class StateMemory:
         """Note a member's plan.  All members share an inheritance, also new ones."""
         told = plan_for(limit_bytes, inherited_bytes)
         if data_bytes:
-            self._inherit(inherited_bytes)
+            if inherited_bytes > self._memory.inherited_bytes:
+                self._replan(inherited_bytes)
             plan = plan_for(limit_bytes, max(inherited_bytes, self._memory.inherited_bytes))
-            self._plans[member_id] = plan if data_bytes == told.data else _with_data(plan, data_bytes)
+            self._plans[member_id] = plan if data_bytes == told.data else with_data(plan, data_bytes)
         else:
             extra_bytes = min(told.spare, _OLD_CACHE_BYTES) + _OLD_BUFFERS_BYTES
-            self._plans[member_id] = _with_data(told, told.data - extra_bytes)
+            self._plans[member_id] = with_data(told, told.data - extra_bytes)
 
     def _measure(self) -> None:
         budget, memory = self._budget, self._memory
-        budget.measure()
-        self._inherit()
-        # While the data's row is lowered, freed memory that the allocator keeps must not count.
-        used_bytes = memory.process.measure(self._own.crowded if self._own == self._real.plan else 0)
-        store = self._state.applier.store
-        firm_bytes = used_bytes - store.cache.memory_bytes  # the cache gives way to data and clients
-        store.resize_cache(max(0, min(memory.cache_bytes, self._real.plan.crowded - firm_bytes)))
-        self._own = self._real.corrected(budget.needed_bytes, firm_bytes - memory.passing_bytes)
-        self._find_smallest()
-        memory.lend()
+        used_bytes = self._replan()
         container = plan_for(memory.container_bytes, memory.inherited_bytes)
         if used_bytes > largest_process(container.limit) and budget.needed_bytes > container.capacity:
             self._follow_limit()
@@ -226,7 +226,7 @@ class StateMemory:
     def _find_smallest(self) -> bool:
         """Return whether the plan that counts has changed."""
         budget, before = self._budget, self._budget.plan
-        budget.plan, budget.smallest = self._own, "this member"
+        budget.plan, budget.smallest = self._effective.plan, "this member"
         for record in self._state.applier.membership.members.values():
             plan = self._plans.get(record.id)
             # A learner or reader that the data never fitted into must not stop the cluster.
@@ -254,9 +254,3 @@ class StateMemory:
         elif any(self._warned) and budget.needed_bytes < budget.plan.warning - budget.plan.spare:
             log.info("the data has enough memory again")
             self._warned = level
-
-
-def _with_data(plan: Plan, data_bytes: int) -> Plan:
-    """Move memory from the data's row to the program's.  Data in half of its row has caused no shortage."""
-    moved_bytes = min(max(plan.data - data_bytes, 0), plan.data // 2)
-    return plan._replace(program=plan.program + moved_bytes, data=plan.data - moved_bytes)

@@ -11,6 +11,7 @@ from typing import Final
 
 from kvnode.base.steps import Step, Steps
 from kvnode.storage.errors import StorageClosedError, StorageError, StorageFullError
+from kvnode.storage.located import LocatedRecords
 from kvnode.storage.references import Record
 from sortedcontainers import SortedDict
 
@@ -181,11 +182,12 @@ class MemoryEngine(_View):
         path: A name for error messages.
     """
 
-    __slots__ = ("_durable", "_failure", "_unsynced", "faults")
+    __slots__ = ("_durable", "_failure", "_unsynced", "faults", "located")
 
     def __init__(self, path: str = "memory") -> None:
         super().__init__(path, _Version(SortedDict()))
         self.faults = Faults()
+        self.located = LocatedRecords()
         self._durable: dict[bytes, bytes] = {}
         #: Batches written since the last sync, oldest first.
         self._unsynced: list[list[_Operation]] = []
@@ -269,9 +271,6 @@ class MemoryEngine(_View):
 
     def locate(self, keys: list[bytes]) -> None:
         """Do nothing, because no value is outside its record."""
-
-    def count_located(self, keys: list[bytes]) -> int:
-        return 0
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         yield from ()

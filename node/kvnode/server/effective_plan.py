@@ -1,0 +1,69 @@
+"""Corrects a member's memory plan by what it has measured.  This module is pure.
+
+A store that opens with more than its capacity *inherits* extra room; see ``plan_for``.  That is decided once
+for each store and limit.  From then on the amount only falls, so a flood gains nothing by a restart.
+
+A process that is larger than planned, as when its memory is fragmented, gets less room for data.  It often
+keeps its size when data is freed, and uses that memory again.  So only a process that *grows* loses room.
+Otherwise no deletion could end the refusals.
+"""
+
+from typing import NamedTuple
+
+from kvnode.server.memory_plan import Plan, plan_for
+from kvnode.storage.inheritance import Inheritance
+
+__all__ = ["EffectivePlan", "Measurements", "effective_plan", "inheritance_at_start", "with_data"]
+
+
+class Measurements(NamedTuple):
+    """What a member knows of its memory, in bytes."""
+
+    limit: int
+    #: What the data needs, and its keys alone.  The second is None while a snapshot replaces the store.
+    data: int
+    keys: int | None
+    #: The process without its caches, requests and answers.
+    process: int
+    #: A new inheritance: this store's own at a start, or one that another member has reported.
+    granted: int = 0
+
+
+class EffectivePlan(NamedTuple):
+    plan: Plan
+    inherited_bytes: int = 0
+    #: A larger process has grown.
+    tolerated_bytes: int = 0
+
+
+def effective_plan(before: EffectivePlan, measured: Measurements) -> EffectivePlan:
+    inherited = max(before.inherited_bytes, measured.granted)
+    if inherited and measured.keys is not None:
+        inherited = min(inherited, measured.keys) if measured.data > plan_for(measured.limit).warning else 0
+    plan = plan_for(measured.limit, inherited)
+    if (plan.limit, inherited) != (before.plan.limit, before.inherited_bytes):
+        before = EffectivePlan(plan)
+    tolerated = measured.process + plan.spare
+    if measured.process > max(before.tolerated_bytes, plan.crowded):
+        data = min(before.plan.data, measured.data)
+    else:
+        data = max(before.plan.data, measured.data + plan.crowded - measured.process)
+        tolerated = min(before.tolerated_bytes, tolerated)
+    return EffectivePlan(with_data(plan, data), inherited, tolerated)
+
+
+def inheritance_at_start(
+    saved: Inheritance | None, limit_bytes: int, data_bytes: int, *, was_guarded: bool
+) -> int:
+    """``was_guarded`` says that a plan has admitted all data, so only a flood can have used the spare."""
+    if saved is not None and saved.size_bytes and saved.limit_bytes == limit_bytes:
+        return saved.size_bytes
+    plan = plan_for(limit_bytes)
+    was_guarded = was_guarded if saved is None else not saved.size_bytes
+    return data_bytes if data_bytes > (plan.capacity if was_guarded else plan.data) else 0
+
+
+def with_data(plan: Plan, data_bytes: int) -> Plan:
+    """Move memory from the data's row to the program's.  Data in half of its row has caused no shortage."""
+    moved_bytes = min(max(plan.data - data_bytes, 0), plan.data // 2)
+    return plan._replace(program=plan.program + moved_bytes, data=plan.data - moved_bytes)

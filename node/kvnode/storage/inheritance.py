@@ -1,0 +1,32 @@
+"""The file that keeps a store's extra memory across restarts; see ``server.effective_plan``.
+
+It has two decimal numbers, and lies in the state's directory, so a restored store has none.
+"""
+
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvnode.storage.directories import write_file
+
+__all__ = ["Inheritance", "read_inheritance", "write_inheritance"]
+
+_FILE: Final = "inherited-memory"
+
+
+class Inheritance(NamedTuple):
+    #: The memory limit for which it was decided.
+    limit_bytes: int
+    size_bytes: int
+
+
+def read_inheritance(state: Path) -> Inheritance | None:
+    """Return None if the file is missing or damaged.  The member then decides again."""
+    try:
+        limit, size = (state / _FILE).read_bytes().split()
+        return Inheritance(int(limit), int(size))
+    except (OSError, ValueError):
+        return None
+
+
+def write_inheritance(state: Path, inheritance: Inheritance) -> None:
+    write_file(state / _FILE, b"%d %d\n" % inheritance)

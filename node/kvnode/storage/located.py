@@ -1,0 +1,57 @@
+"""Caches the references that lists have looked up in LevelDB, for their next pages and for later lists."""
+
+from itertools import islice
+from typing import Final
+
+from kvnode.base.dictionaries import shrunk
+from kvnode.storage.references import is_reference
+
+__all__ = ["LocatedRecords"]
+
+#: The memory of an entry besides its record's bytes: two objects, and a place in the dictionary.
+_ENTRY_BYTES: Final = 190
+#: Longer references, which have long keys, are not kept.  Kubernetes' usually have less than the second size.
+_MAX_RECORD_BYTES: Final = 300
+_USUAL_RECORD_BYTES: Final = 140
+#: So many are dropped together, because it takes long to find the oldest after many deletions.
+_DROPPED_RECORDS: Final = 500
+
+
+class LocatedRecords:
+    """References by their keys in the database, oldest first.  None of them is deleted there."""
+
+    def __init__(self) -> None:
+        self.records: dict[bytes, bytes] = {}
+        self.memory_bytes = 0
+        #: A member replaces this with the row ``located`` of its plan.
+        self._limit_bytes = 12 << 20
+
+    @property
+    def capacity(self) -> int:
+        """About how many records fit."""
+        return self._limit_bytes // (_ENTRY_BYTES + _USUAL_RECORD_BYTES)
+
+    def count(self, keys: list[bytes]) -> int:
+        """Return how many of these revisions need no look-up."""
+        return sum(map(self.records.__contains__, keys))
+
+    def keep(self, key: bytes, record: bytes) -> None:
+        """Remember a current record, if it is a reference."""
+        if len(record) <= _MAX_RECORD_BYTES and is_reference(key, record) and key not in self.records:
+            self.records[key] = record
+            self.memory_bytes += _ENTRY_BYTES + len(record)
+            self._trim()
+
+    def forget(self, keys: list[bytes]) -> None:
+        for key in keys:
+            if record := self.records.pop(key, None):
+                self.memory_bytes -= _ENTRY_BYTES + len(record)
+
+    def resize(self, limit_bytes: int) -> None:
+        self._limit_bytes = limit_bytes
+        self._trim()
+        self.records = shrunk(self.records)
+
+    def _trim(self) -> None:
+        while self.memory_bytes > self._limit_bytes:
+            self.forget(list(islice(self.records, min(len(self.records) // 16 + 1, _DROPPED_RECORDS))))
