@@ -4,6 +4,7 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = [
     "BadLeaderTransfereeError",
+    "DiskFullError",
     "DiskStalledError",
     "ExitCode",
     "LeaderChangedError",
@@ -40,6 +41,13 @@ class DiskStalledError(KvError):
 
     code = StatusCode.UNAVAILABLE
     text = "disk stalled"
+
+
+class DiskFullError(KvError):
+    """Maintenance was refused, because it would use up the disk."""
+
+    code = StatusCode.RESOURCE_EXHAUSTED
+    text = "the disk is too full"
 
 
 class NoLeaderError(KvError):

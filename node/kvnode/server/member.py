@@ -319,6 +319,7 @@ class Member:
             if member_id != self.member_id:
                 self._transport.remove_peer(member_id)
         self._joining.membership_changed()
+        self.disk.alarms_changed()
         self.memory.has_changed.set()
         if self.state.is_reader:
             self._jobs.start("measuring this reader's lag", self.readers.measure_lag)

@@ -226,7 +226,11 @@ class Engine(RevisionsView, Protocol):
         """
 
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
-        """Rewrite a key range without its deleted and overwritten records.  Takes long, but blocks nobody."""
+        """Rewrite a key range without its deleted and overwritten records.  Takes long, but blocks nobody.
+
+        Raises:
+            StorageFullError: The disk has too little room for that.  The engine stays usable.
+        """
 
     def approximate_size_bytes(self) -> int:
         """Return the bytes on disk, including deleted records that are still there."""

@@ -34,6 +34,7 @@ from kvnode.storage.engine import PREFETCH_RECORDS
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
+    StorageFullError,
     error_for,
 )
 from kvnode.storage.garbage import BUCKET_REVISIONS, Part, parts_to_rewrite
@@ -67,6 +68,8 @@ _AFTER_ALL_KEYS: Final = b"\xff" * 8
 _MAX_COMPACT_PARTS: Final = 64
 #: Besides the requested range, LevelDB may rewrite ten more tables.  The Raft log grows meanwhile, too.
 _REWRITE_MARGIN_BYTES: Final = 160 * _MIB
+#: One merge writes up to ten tables before it deletes the old ones.
+_MERGE_BYTES: Final = 80 * _MIB
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -476,6 +479,7 @@ class LevelDbEngine(LevelDbView):
         # LevelDB drops deleted records only when it merges tables, and merges only tables that overlap.  So
         # first write all memtables to tables.  Then delete two keys that never exist, before and after all
         # others: the table with these deletions overlaps every other one.
+        self._check_rewrite_room()
         self._compact(_BEFORE_ALL_KEYS, _BEFORE_ALL_KEYS)
         with self._in_use:
             ends = self.batch()
@@ -483,7 +487,19 @@ class LevelDbEngine(LevelDbView):
             ends.delete(_AFTER_ALL_KEYS)
         self.write(ends)
         for part_start, part_stop in pairwise(bounds):
+            self._check_rewrite_room()
             self._compact(part_start, part_stop)
+
+    def _check_rewrite_room(self) -> None:
+        """If LevelDB ran out of space, it would refuse all further writes, and the member would end."""
+        needed_bytes = min(self.approximate_size_bytes() - self._values.used_bytes, _MERGE_BYTES) + _MIB
+        free_bytes = shutil.disk_usage(self.path).free
+        if free_bytes < needed_bytes:
+            raise StorageFullError(
+                self.path,
+                f"a defragmentation needs {-(-needed_bytes // _MIB)} MiB of free space, and the disk has "
+                f"{free_bytes // _MIB}; free some space, or enlarge the volume",
+            )
 
     def approximate_size_bytes(self) -> int:
         """Return the size of the values, the tables in use, and the logs that aren't tables yet.

@@ -21,9 +21,11 @@ from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
+from kvnode.server.errors import DiskFullError
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.tokens import Tokens
+from kvnode.storage.errors import StorageFullError
 
 __all__ = ["State"]
 
@@ -238,6 +240,8 @@ class State:
             await self.free_space(values_only=True)
             await self.thread.run(self.applier.engine.compact_range)
             self.defragment_count += 1
+        except StorageFullError as error:
+            raise DiskFullError(f"{DiskFullError.text}: {error}") from error
         finally:
             self._stats.is_defragmenting = False
             self._stats.defragment_s.observe(self._loop.time() - begun_s)

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from kvnode.apply.commands import CommandKind
@@ -122,6 +123,14 @@ class Disk:
                 log.warning("cannot check the free disk space: %s", error)
                 continue
             self._check_room(rooms, has_second_state)
+
+    def alarms_changed(self) -> None:
+        """Raise a disarmed alarm again at once.  Until the next check, writes could use up the reserve."""
+        if self._is_low and not self._has_alarm:
+            self._alarm_due_s = 0.0
+            with suppress(OSError):  # ``keep_room`` reports it
+                has_second_state, rooms = self._look()
+                self._check_room(rooms, has_second_state)
 
     def _look(self) -> tuple[bool, list[tuple[int, int]]]:
         rooms = self._measure_room()
