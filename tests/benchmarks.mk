@@ -7,6 +7,9 @@ bench-kubernetes: bench-tools ## measure both under the traffic of API servers; 
 	$(BIN)/python tests/bench/control_plane.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
 	  $(if $(PODS),--pods $(PODS)) $(if $(POD_BYTES),--pod-bytes $(POD_BYTES)) $(if $(FORMER),--checkout $(FORMER))
 
+bench-surroundings: bench-tools ## measure both with a cold cache, a filled quota, returning clients and distance; ONLY='cold storm', ROUNDS=3; needs root
+	$(BIN)/python tests/bench/surroundings.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) $(ONLY)
+
 bench-replay: compiled ## give the same entries to this state machine and another, and compare CPU time and results; FORMER=checkout
 	$(BIN)/python tests/bench/replay.py $(if $(FORMER),--checkout $(FORMER))
 

@@ -33,6 +33,7 @@ from vs_etcd import say
 ETCD, OURS = "etcd 3.7", "kvcluster"
 #: As kubeadm sets it.
 FLAGS = "--watch-progress-notify-interval=5s"
+FIRST_LIST = "a first list of all pods: its member's CPU, ms"
 _HERE = Path(__file__).absolute().parent
 _ALL_THREADS = "the same: leader's CPU per request, all threads, µs"
 _MAIN_THREAD = "the same: its main thread, µs"
@@ -137,7 +138,9 @@ def figures_of(cluster: Cluster, run: Run, given: argparse.Namespace) -> dict[st
         _MAIN_THREAD: 1e6 * used.main_thread_cpu_s / report["requests"],
         "the same: p99 from a write to its watchers, ms": report["watch_p99_ms"],
     }
-    return highest | held | rest
+    before_s = cluster.cpu_s(0)
+    run.ask("list")
+    return highest | held | rest | {FIRST_LIST: 1000 * (cluster.cpu_s(0) - before_s)}
 
 
 def run_round(command: str, program: Path, given: argparse.Namespace) -> tuple[dict[str, float], str]:

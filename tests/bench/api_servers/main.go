@@ -360,6 +360,8 @@ func run(phase string, seconds int) (r report) {
 		r.Requests = send(math.MaxInt, seconds, float64(*nodeCount)*mixPer5000Nodes/5000, 1800, mix)
 	case "highest":
 		r.Requests = send(math.MaxInt, seconds, 0, 300, mix)
+	case "list":
+		must(list(context.Background(), pods.clients[0], pods.prefix, 10_000))
 	}
 	for i := 0; i < 1500 && seen.Load() < expected.Load(); i++ {
 		time.Sleep(10 * time.Millisecond)
