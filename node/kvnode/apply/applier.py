@@ -463,6 +463,11 @@ class Applier:
         return self._cluster.is_corrupt
 
     @property
+    def is_out_of_space(self) -> bool:
+        """Whether a put would be refused because of the NOSPACE alarm."""
+        return self._cluster.has_no_space and not self._cluster.refuses_writes
+
+    @property
     def is_suspect(self) -> bool:
         """Whether this member's data is wrong, while a majority has the right data."""
         return not self._cluster.is_corrupt and self._member_id in self.alarms.corrupt_members

@@ -25,6 +25,7 @@
 //	fill      creates the nodes and pods, and begins to compact
 //	held      the mix at the rate of -nodes; requests are timed from when they were due
 //	highest   the mix, as fast as 300 callers can send it
+//	list      stops compacting, and lists all pods as a starting API server does
 package main
 
 import (
@@ -331,15 +332,18 @@ func (k *kind) fill(count, changing int) {
 	})
 }
 
+var compactions *time.Ticker
+
 func fillCluster() {
 	leases.fill(*nodeCount, *nodeCount)
 	nodes.fill(*nodeCount, *nodeCount)
 	pods.fill(*podCount, 2000)
 	nodes.watch(nodes.prefix)
 	pods.watch(pods.prefix)
+	compactions = time.NewTicker(15 * time.Second)
 	go func() {
 		revision := newest.Load()
-		for range time.Tick(15 * time.Second) {
+		for range compactions.C {
 			_, err := quiet.any().Compact(context.Background(), revision)
 			note(err)
 			revision = newest.Load()
@@ -361,6 +365,7 @@ func run(phase string, seconds int) (r report) {
 	case "highest":
 		r.Requests = send(math.MaxInt, seconds, 0, 300, mix)
 	case "list":
+		compactions.Stop()
 		must(list(context.Background(), pods.clients[0], pods.prefix, 10_000))
 	}
 	for i := 0; i < 1500 && seen.Load() < expected.Load(); i++ {

@@ -152,7 +152,7 @@ def test_a_write_is_applied_even_if_its_answer_can_not_be_created(monkeypatch):
 
 @pytest.mark.sources
 def test_disk_errors_are_not_treated_as_broken_commands(monkeypatch):
-    def fail(*_: object) -> None:
+    def fail(*_: object, **__: object) -> None:
         raise StorageCorruptError("state database", "unreadable")
 
     machine = StateMachine()

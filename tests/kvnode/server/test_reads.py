@@ -39,7 +39,7 @@ def test_a_read_that_arrives_during_a_round_waits_for_the_next():
     reads.add(outcomes.of("early"), 0.0)
     context = begun(reads)
     reads.add(outcomes.of("late"), 0.1)
-    assert reads.next_context(0.1) is None
+    assert reads.next_context(0.001) is None
     assert reads.confirmed(5, context)
     reads.applied(9)
     assert outcomes.results == [("early", None)]

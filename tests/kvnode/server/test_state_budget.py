@@ -85,7 +85,7 @@ async def site(tmp_path, monkeypatch):
     site = Site(tmp_path)
     monkeypatch.setattr(NodeConfig, "request_timeout_s", DEADLINE_S)
     monkeypatch.setattr(memory, "memory_limit_bytes", lambda *_: site.limit_bytes)
-    for module in memory, effective_plan, state_memory:
+    for module in memory, effective_plan:
         monkeypatch.setattr(module, "plan_for", small_plan)
     monkeypatch.setattr(memory_limit, "used_bytes", lambda: 0)
     yield site
@@ -220,7 +220,8 @@ async def test_the_limit_is_followed_in_both_directions(site):
     assert await site.flood(LOADS["rewritten objects"], 10 * number) == 10 * number
 
 
-async def test_more_data_than_the_capacity_still_takes_light_writes_after_an_upgrade(site):
+async def test_more_data_than_the_capacity_still_takes_light_writes_after_an_upgrade(site, monkeypatch):
+    monkeypatch.setattr(state_memory, "inheritance_at_start", lambda *_, **__: 0)
     await site.start(memory_limit_bytes=8 * LIMIT_BYTES)
     await site.fill(small_plan(LIMIT_BYTES).capacity * 1.1)
     await site.start()
@@ -266,6 +267,7 @@ async def test_a_swap_that_loses_beside_unread_answers_is_told_so(site):
 
 
 async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, monkeypatch):
+    monkeypatch.setattr(state_memory, "inheritance_at_start", lambda *_, **__: 0)
     await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
     await site.fill(small_plan(LIMIT_BYTES).capacity)
     plan, cache = site.member.memory.plan, site.store.cache
@@ -312,7 +314,8 @@ async def test_a_store_keeps_its_inherited_room_across_a_restart(site):
         assert site.budget.plan.capacity > usual.capacity
 
 
-async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(site):
+async def test_members_share_the_room_of_a_full_store_and_a_compaction_keeps_it(site, monkeypatch):
+    monkeypatch.setattr(state_memory, "plan_for", small_plan)
     usual = small_plan(LIMIT_BYTES)
     await site.start()
     await site.fill(usual.warning + 10_000)

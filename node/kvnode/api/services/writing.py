@@ -5,6 +5,7 @@
 3. The history of its prefixes, in a nearly full store.
 4. The memory that members need to apply it.
 5. The store's quota, and then the memory for what it adds.  It waits if a compaction may make room.
+6. The NOSPACE alarm.  Refused values would otherwise fill the rest of the disk with their log entries.
 
 A write that waits is an object rather than closures, for the same reason as a ``Read``.
 """
@@ -25,6 +26,7 @@ from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
 from kvnode.api.quotas.guard import WAITING_BYTES, Passage
 from kvnode.api.services.large_writes import check_write_fits
+from kvnode.apply.errors import NoSpaceError
 from kvnode.apply.footprint import growth_of
 from kvnode.apply.intent import Intent
 from kvnode.apply.late_ranges import LateRanges
@@ -123,8 +125,14 @@ class Write(Ticket):
             self.flow.client, growth_of(applier, intent)
         ):
             self._wait_for(Lack.MEMORY)
+        elif applier.is_out_of_space and intent.puts and is_permitted(gate, self._call, intent):
+            gate.consensus.linearizable(self._check_alarm)  # a client may have disarmed it elsewhere
         else:
             self._propose(caller)
+
+    def _check_alarm(self, error: KvError | None) -> None:
+        self.leave()
+        self._passed(error or (NoSpaceError() if self._gate.applier.is_out_of_space else None))
 
     def _check_fits(self) -> None:
         try:
