@@ -136,7 +136,7 @@ class SnapshotSummary:
     data_bytes: int
     #: Bytes of the stream, with padding but without an appended SHA-256.
     size_bytes: int
-    #: SHA-256 of the same bytes.
+    #: SHA-256 of the same bytes; empty for a peer's stream.
     sha256: str
 
 
@@ -227,12 +227,20 @@ class SnapshotReader:
         name: Name of the stream in errors.
         allows_digest: The stream may end in a SHA-256 of everything before it, as files from etcdctl do.
         skips_long: Check very long records without buffering or returning them.
+        is_from_peer: Compute no SHA-256, which can take more than half of a receiver's time.  Each frame has
+            its own checksum and the transport's, and the order and count of records show a missing frame.
     """
 
     def __init__(
-        self, name: str = "snapshot", *, allows_digest: bool = False, skips_long: bool = False
+        self,
+        name: str = "snapshot",
+        *,
+        allows_digest: bool = False,
+        skips_long: bool = False,
+        is_from_peer: bool = False,
     ) -> None:
         self._skips_long = skips_long
+        self._hashes = not is_from_peer
         #: The frame that is being skipped: its place, its missing bytes, and its CRC so far and at the end.
         self._skipping: tuple[int, int, int, int] | None = None
         self._name = name
@@ -310,7 +318,7 @@ class SnapshotReader:
             record_count=self._record_count,
             data_bytes=self._data_bytes,
             size_bytes=self._size_bytes + padding,
-            sha256=digest.hex(),
+            sha256=digest.hex() if self._hashes else "",
         )
 
     def _next_frame(self) -> tuple[int, bytes] | None:
@@ -396,12 +404,13 @@ class SnapshotReader:
         if len(payload) != _FOOTER.size:
             raise self._error("the footer is damaged")
         count, digest = _FOOTER.unpack(payload)
-        if count != self._record_count or digest != self._digest.digest():
+        if count != self._record_count or (self._hashes and digest != self._digest.digest()):
             raise self._error("frames are missing or doubled: count or SHA-256 don't match")
         self._has_footer = True
 
     def _consume(self, count: int) -> None:
-        self._digest.update(memoryview(self._buffer)[:count])
+        if self._hashes:
+            self._digest.update(memoryview(self._buffer)[:count])
         del self._buffer[:count]
         self._size_bytes += count
 
@@ -416,9 +425,16 @@ class SnapshotInstaller:
     deletes it.
     """
 
-    def __init__(self, engine: Engine, name: str = "snapshot", *, allows_digest: bool = False) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        name: str = "snapshot",
+        *,
+        allows_digest: bool = False,
+        is_from_peer: bool = False,
+    ) -> None:
         self._engine = engine
-        self._reader = SnapshotReader(name, allows_digest=allows_digest)
+        self._reader = SnapshotReader(name, allows_digest=allows_digest, is_from_peer=is_from_peer)
 
     def feed(self, data: bytes | memoryview) -> None:
         """Take the next piece.

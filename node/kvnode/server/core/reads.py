@@ -27,7 +27,7 @@ _Batch = list[tuple[float, ReadDone]]
 RETRY_S = 0.5
 #: If a round takes longer than this, later reads get their own, up to ``MAX_ROUNDS`` at once.  Otherwise
 #: reads across a distance would wait for one and a half rounds.
-OVERLAP_S = 0.01
+OVERLAP_S = 0.005
 MAX_ROUNDS = 16
 
 

@@ -316,10 +316,9 @@ class Snapshots:
         staging_s = self._loop.time()
         generation, engine = self._data.stage_state()
         try:
-            installer = SnapshotInstaller(engine)
+            installer = SnapshotInstaller(engine, is_from_peer=True)
             async for chunk in chunks:
-                await self._thread.run(self._check_room)
-                await self._thread.run(partial(installer.feed, chunk))
+                await self._thread.run(partial(self._store_chunk, installer, chunk))
             header = installer.finish().header
             cluster_id = self._identity.cluster_id
             if header.cluster_id != cluster_id or header.metadata != metadata:
@@ -373,8 +372,8 @@ class Snapshots:
 
         self._thread.submit(delete, lambda _: None)
 
-    def _check_room(self) -> None:
-        """Leave space on the disk for this member's log.
+    def _store_chunk(self, installer: SnapshotInstaller, chunk: bytes) -> None:
+        """Write a chunk, but leave space on the disk for this member's log.
 
         Raises:
             StorageFullError: There is too little.
@@ -383,6 +382,7 @@ class Snapshots:
         free, reserve = free_and_reserve_bytes(path, self._config)
         if free < reserve // 2:
             raise StorageFullError(str(path), "has no space for a second state beside the current one")
+        installer.feed(chunk)
 
     def installed(self, staged: StagedState) -> None:
         """Retire the database that the received state has replaced."""
