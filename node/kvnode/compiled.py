@@ -6,8 +6,6 @@ that they import.  They are used only while these files are unchanged.  Stamps (
 that check faster.
 """
 
-import hashlib
-import json
 import os
 import sys
 from collections.abc import Sequence
@@ -49,7 +47,10 @@ def use_compiled() -> None:
     if os.environ.get(PURE_VARIABLE):
         return
     try:
-        listed = json.loads((directory / "sources.json").read_bytes())
+        text = (directory / "sources.json").read_bytes()
+        import json  # only now, because every client imports this module
+
+        listed = json.loads(text)
         stamps = listed.get("stamps", {})
         if not all(_fits(name, digest, stamps.get(name)) for name, digest in listed["sources"].items()):
             return
@@ -68,6 +69,8 @@ def _fits(name: str, digest: str, stamp: list[int] | None) -> bool:
     status = os.stat(path)
     if stamp == [status.st_mtime_ns, status.st_size]:
         return True  # Python trusts its bytecode by the same check; hashing would add 4 ms to each start
+    import hashlib
+
     with open(path, "rb") as source:
         return hashlib.sha256(source.read()).hexdigest() == digest
 

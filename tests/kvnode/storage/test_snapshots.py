@@ -48,8 +48,8 @@ def stream_of(records: Records, *, chunk_bytes: int = 1024) -> bytes:
     return b"".join(SnapshotWriter(engine_with(records), HEADER, chunk_bytes=chunk_bytes))
 
 
-def read(pieces: Iterable[bytes], *, allows_digest: bool = False) -> tuple[Records, SnapshotSummary]:
-    reader = SnapshotReader(allows_digest=allows_digest)
+def read(pieces: Iterable[bytes], **options: bool) -> tuple[Records, SnapshotSummary]:
+    reader = SnapshotReader(**options)
     records: Records = {}
     for piece in pieces:
         records.update(reader.feed(piece))
@@ -195,11 +195,12 @@ def frames_of(stream: bytes) -> list[bytes]:
     return [*frames, stream[begin:]]
 
 
-def test_missing_repeated_and_swapped_frames_are_found() -> None:
+@pytest.mark.parametrize("is_from_peer", [False, True])
+def test_missing_repeated_and_swapped_frames_are_found(is_from_peer: bool) -> None:
     frames = frames_of(stream_of(some_records(40), chunk_bytes=512))
     assert len(frames) > 6
     head, one, two, *rest = frames
-    assert read([b"".join(frames)])[1].record_count == 40
+    assert read([b"".join(frames)], is_from_peer=is_from_peer)[1].record_count == 40
     for wrong in (
         [head, two, *rest],
         [head, one, one, two, *rest],
@@ -209,7 +210,7 @@ def test_missing_repeated_and_swapped_frames_are_found() -> None:
         [head, one, rest[-1]],
     ):
         with pytest.raises(SnapshotError):
-            read([b"".join(wrong)])
+            read([b"".join(wrong)], is_from_peer=is_from_peer)
 
 
 def test_a_frame_of_another_snapshot_is_found() -> None:

@@ -27,6 +27,7 @@ from kvnode.mvcc import journal, key_blocks, store, watch
 from kvnode.raft import pacing
 from kvnode.raft.raw_node import RawNode
 from kvnode.read import txn
+from kvnode.server.cgroups import cpu_limit
 from kvnode.server.cluster.ids import added_member_id, founding_member_ids
 from kvnode.server.core import long_deletions
 from kvnode.server.core.applying import Applying
@@ -152,7 +153,7 @@ def _replacements(world: "SimWorld") -> list[tuple[object, object]]:
             ),
         ),
         (random, SimpleNamespace(SystemRandom=lambda: rng, random=rng.random, getrandbits=rng.getrandbits)),
-        (secrets, SimpleNamespace(randbits=rng.getrandbits, choice=rng.choice)),
+        (secrets, SimpleNamespace(randbits=rng.getrandbits, choice=rng.choice, token_bytes=rng.randbytes)),
         (os, _but(os, urandom=rng.randbytes, fsync=sync, fdatasync=sync)),
         (
             shutil,
@@ -163,6 +164,7 @@ def _replacements(world: "SimWorld") -> list[tuple[object, object]]:
             ),
         ),
         (memory_limit_bytes, world.memory.limit_bytes),
+        (cpu_limit, lambda: 2),
         (used_bytes, lambda: 0),
         (plan_for, small_plan),
         # Some snapshots don't fit into memory beside the state that they replace.
