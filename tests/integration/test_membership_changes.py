@@ -93,6 +93,18 @@ async def test_a_learner_can_join_and_the_leader_can_be_removed_under_writes(
     await equal_hashes(trio)
 
 
+@pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
+async def test_a_removal_fails_no_write(trio: ClusterProcesses, leads: bool) -> None:
+    leader = await asyncio.to_thread(trio.leader)
+    leaving = next(member for member in trio if (member is leader) == leads)
+    async with Client([leaving.client_url]) as client, writing(trio.endpoints, count=6) as writers:
+        await client.cluster.remove_member(await id_of(leaving))
+        assert await asyncio.to_thread(leaving.wait_exit) == REMOVED
+        for writer in writers:
+            await writer.more(10)
+    assert [error for writer in writers for error in writer.errors] == []
+
+
 @pytest.mark.costly
 async def test_one_member_becomes_three_and_one_again(cluster: MakeCluster) -> None:
     members = cluster(1, strict_reconfig_check="false")

@@ -86,6 +86,11 @@ class Services:
         """The number of open watch streams."""
         return self._watch.catch_up.streams
 
+    def end_long_calls(self) -> None:
+        """End the same calls as ``close``, but keep accepting new ones."""
+        self._streams.end_endless()
+        self.gate.end_cancellable_calls()
+
     def close(self) -> None:
         """End streams, and calls that may wait for minutes, such as those for locks.  Other calls go on.
 

@@ -130,6 +130,10 @@ class Streams:
         self._unsubscribe()
         if self._timer is not None:
             self._timer.cancel()
+        self.end_endless()
+
+    def end_endless(self) -> None:
+        """End the open streams that would last forever."""
         self._end([task for task in self._open if task not in self._finite], StoppedError())
 
     def _check(self, call: Call, *, allowed_on_learner: bool = False, is_finite: bool = False) -> None:

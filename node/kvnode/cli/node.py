@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from kvnode.api.port import Method
@@ -152,6 +152,10 @@ class RpcServer(Protocol):
         """Begin to accept calls."""
         ...
 
+    async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
+        """Let running calls finish, and accept no connection for ``closed_s`` seconds."""
+        ...
+
     async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
         """Take no new calls; close all connections after ``grace_s`` seconds, or ``lists_s`` for lists."""
         ...
@@ -212,6 +216,7 @@ async def _serve(
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _gateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
     http.member_started(services.probes, render_metrics, gateway)
+    member.reconfiguration.departure.send_clients_away = partial(_send_away, member, services, grpc, http)
     serving = asyncio.ensure_future(_serve_when_ready(member, grpc, services))
     reporting = None if report_start is None else asyncio.ensure_future(report_start(member, serving))
     failure = asyncio.ensure_future(member.failed())
@@ -240,6 +245,17 @@ async def _serve(
         stopped.cancel()
         if reporting is not None:
             reporting.cancel()
+
+
+async def _send_away(
+    member: Member, services: Services, grpc: RpcServer, http: HttpServer, within_s: float
+) -> None:
+    """If the removal fails, clients are served again once its request has timed out."""
+    services.end_long_calls()
+    await asyncio.gather(
+        grpc.send_clients_away(within_s / 2, within_s, member.config.request_timeout_s),
+        http.send_clients_away(within_s / 2, within_s),
+    )
 
 
 def _gateway(

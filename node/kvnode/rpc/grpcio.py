@@ -84,6 +84,9 @@ class GrpcServer:
         self._server.add_generic_rpc_handlers((_Router(handlers, services),))
         await self._server.start()
 
+    async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
+        """Do nothing: grpc.aio can send its clients away only for good, and a removal may fail."""
+
     async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
 

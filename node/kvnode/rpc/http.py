@@ -26,7 +26,7 @@ from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.json.writer import write_status
 from kvnode.rpc.listen import serve_on
-from kvnode.rpc.stopping import finish_calls
+from kvnode.rpc.stopping import finish_calls, send_away
 from kvnode.server.memory import MemoryBudget
 from kvnode.status import StatusCode
 
@@ -160,6 +160,10 @@ class HttpServer:
         connect = accepting(partial(self._connection, serve, check), context, plain, check)
         connect = charged(connect, self.memory, is_tls=context is not None)
         return await serve_on(url, connect, self._servers, opened=self._opened, reuse_port=self._reuse_port)
+
+    async def send_clients_away(self, grace_s: float, lists_s: float) -> None:
+        """Close each connection after its answer, and wait for that."""
+        await send_away(self._connections, grace_s, lists_s)
 
     async def finish_requests(self, grace_s: float, lists_s: float) -> None:
         """Close each connection after its answer; wait ``grace_s`` seconds, or ``lists_s`` for lists.

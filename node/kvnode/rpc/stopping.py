@@ -6,7 +6,7 @@ from typing import Final, Protocol
 from kvnode.rpc.closing import Closing
 from kvnode.server.polling import wait_until
 
-__all__ = ["finish_calls", "is_list"]
+__all__ = ["finish_calls", "is_list", "send_away"]
 
 #: These calls may return any number of keys, and a client that loses one must begin its whole list again.
 _LIST_PATHS: Final = frozenset(
@@ -33,6 +33,10 @@ class Stopping(Protocol):
         """Whether the client has asked for a list, and some of it is still to be written."""
         ...
 
+    def stop(self) -> None:
+        """Take no new calls, and close after the last running one."""
+        ...
+
     def close(self) -> None:
         """Close once the client has read everything that was written.  Idempotent."""
         ...
@@ -56,3 +60,16 @@ async def finish_calls(
 
     if not await wait_until(is_idle, grace_s):
         await wait_until(has_no_lists, lists_s - grace_s)
+
+
+async def send_away(connections: Collection[Stopping], grace_s: float, lists_s: float) -> None:
+    """Ask the clients to leave, and wait like ``finish_calls``.
+
+    This cuts off no call: one of them may be the request to remove this member.
+    """
+    for connection in list(connections):
+        connection.stop()
+    if not await wait_until(lambda: not any(connection.is_busy for connection in connections), grace_s):
+        await wait_until(
+            lambda: not any(connection.is_listing for connection in connections), lists_s - grace_s
+        )

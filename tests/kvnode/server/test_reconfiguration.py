@@ -30,7 +30,7 @@ class LateFollower:
         self.node = SimpleNamespace(member_id=2)
         self.applier = SimpleNamespace(membership=self)
 
-    def serve(self, method: str, answer: object) -> None:
+    def serve(self, method: str, answer: object, **options: bool) -> None:
         pass
 
     def check_attributes(self, attributes: object) -> MemberNotFoundError | None:
@@ -66,6 +66,7 @@ class Leader:
         self, voters: int, down: Iterable[int] = (), connected_s: float = HEALTHY_AFTER_S, wait_ms: int = 10
     ) -> None:
         self.down = set(down)
+        self.notified: list[int] = []
         self.is_leader, self.term, self.last_index = True, 1, 1
         self.node = self.proposals = self.replica = self.applier = cast(Any, self)
         self.member_id, self.applied_index = 1, 1
@@ -85,7 +86,7 @@ class Leader:
         config = local_config(max_learners=2, heartbeat_interval_ms=2, election_timeout_ms=wait_ms)
         Reconfiguration(config, part, part, part, part, part, part, MemberStats())
 
-    def serve(self, method: str, answer: Callable[[bytes], Awaitable[bytes]]) -> None:
+    def serve(self, method: str, answer: Callable[[bytes], Awaitable[bytes]], **options: bool) -> None:
         self._methods[method] = answer
 
     async def ask(self, method: str, **request: object) -> str:
@@ -102,6 +103,10 @@ class Leader:
         return len(voters - self.down) >= majority(len(voters))
 
     # The parts of a member that a change needs.
+
+    async def call(self, member_id: int, method: str, payload: bytes, timeout_s: float) -> bytes:
+        self.notified.append(member_id)
+        raise KvError(f"no such call: {method}")  # as a member of an earlier version answers
 
     def connected(self, member_id: int) -> bool:
         return member_id not in self.down
@@ -193,3 +198,14 @@ async def test_a_new_leader_waits_for_the_first_responses(change: str) -> None:
 async def test_voters_must_have_been_connected_for_a_while(change: str) -> None:
     method, request = CHANGES[change]
     assert await Leader(3, connected_s=1.0).ask(method, **request) == "unhealthy cluster"
+
+
+@pytest.mark.parametrize(
+    ("down", "notified"), [([], [2]), ([2], []), ([3], [])], ids=["up", "down", "refused"]
+)
+async def test_only_a_running_member_that_will_be_removed_gets_notice(
+    down: list[int], notified: list[int]
+) -> None:
+    leader = Leader(3, down)
+    assert bool(await leader.ask("member_remove", id=2)) == (down == [3])
+    assert leader.notified == notified

@@ -43,7 +43,7 @@ from kvnode.rpc.http2.settings import Limits
 from kvnode.rpc.http2.stream import Stream
 from kvnode.rpc.listen import serve_on
 from kvnode.rpc.stats import RpcStats
-from kvnode.rpc.stopping import finish_calls
+from kvnode.rpc.stopping import finish_calls, send_away
 from kvnode.server.memory import MemoryBudget
 from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
@@ -113,6 +113,8 @@ class Http2Server(ConnectionHost):
         #: Whether calls are served.
         self.is_started = False
         self._is_stopping = False
+        #: Until this time, new HTTP/2 connections are closed at once.
+        self.closed_until_s = 0.0
         self._upkeep_timer: asyncio.TimerHandle | None = None
 
     async def listen(self, url: Url, *, allows_plain: bool = False) -> int:
@@ -162,6 +164,11 @@ class Http2Server(ConnectionHost):
         for connection in list(self.undecided):
             connection.decide()
         self._upkeep_regularly()
+
+    async def send_clients_away(self, grace_s: float, lists_s: float, closed_s: float) -> None:
+        """Let running calls finish, and accept no HTTP/2 connection for ``closed_s`` seconds."""
+        self.closed_until_s = self.now_s() + closed_s
+        await send_away(self._connections, grace_s, lists_s)
 
     async def stop(self, grace_s: float, lists_s: float = 0.0) -> None:
         """Take no new calls, let running ones finish, then close all connections.
@@ -323,6 +330,9 @@ class _UndecidedConnection(asyncio.Protocol):
                 # The client speaks neither protocol, so it would not understand an answer.
                 transport.close()
                 return
+        if is_http2 and self._server.now_s() < self._server.closed_until_s:
+            transport.close()  # before the server's SETTINGS, so the client knows that nothing was served
+            return
         if is_http2 and not self._server.is_started:
             # Calls wait until the member is ready; meanwhile the window limits what the client sends.
             transport.pause_reading()

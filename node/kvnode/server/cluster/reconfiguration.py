@@ -27,6 +27,7 @@ from kvnode.config.urls import normalized
 from kvnode.raft.errors import ConfChangeError, ProposalDroppedError
 from kvnode.raft.quorum import majority
 from kvnode.raft.types import NO_MEMBER, ConfChangeKind, MemberId
+from kvnode.server.cluster.departure import Departure
 from kvnode.server.cluster.ids import added_member_id
 from kvnode.server.cluster.leadership import Leadership
 from kvnode.server.cluster.leveling import Leveling
@@ -88,6 +89,7 @@ class Reconfiguration:
         self._stats = stats
         self._own_id = consensus.node.member_id
         self._loop = asyncio.get_running_loop()
+        self.departure = Departure(consensus, transport, calls)
         calls.serve("member_add", partial(self._answer, self._add))
         calls.serve("member_remove", partial(self._answer, self._remove))
         calls.serve("member_promote", partial(self._answer, self._promote))
@@ -245,6 +247,7 @@ class Reconfiguration:
         if config.strict_reconfig_check:
             # Give a new leader time to hear from all voters.
             await wait_until(self._all_respond, config.election_timeout_ms / 1000.0)
+        needs_notice = change.kind is ConfChangeKind.REMOVE
         while True:
             if not consensus.node.is_leader:
                 raise NotLeaderError
@@ -253,6 +256,11 @@ class Reconfiguration:
                 raise refused
             if config.strict_reconfig_check:
                 self._check_quorum(change)
+            if needs_notice:
+                # Only after the checks, so that a refused removal disturbs no client.
+                await self.departure.announce(change.member_id)
+                needs_notice = False
+                continue
             outcome: asyncio.Future[object] = self._loop.create_future()
             request_id = consensus.proposals.expect(resolver(outcome), consensus.node.term, self._loop.time())
             try:

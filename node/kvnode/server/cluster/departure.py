@@ -1,0 +1,51 @@
+"""A member that is about to be removed sends its clients away first.
+
+Once it is removed, it no longer learns what became of the writes that it has passed to the leader. Its
+clients would get an error after which they can't safely repeat a write.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from kvnode.raft.types import MemberId
+from kvnode.server.core.calls import Calls
+from kvnode.server.core.consensus import Consensus
+from kvnode.server.ports import PeerTransport
+from kvnode.status import KvError
+
+__all__ = ["Departure"]
+
+log = logging.getLogger(__name__)
+
+#: Running calls get this long at most.  The whole removal must fit into the 5 s for which etcdctl waits.
+DEPARTURE_S: Final = 2.0
+_ROUND_TRIP_S: Final = 0.5
+_METHOD: Final = "member_depart"
+
+
+class Departure:
+    """Both sides of the leader's notice to a member that it will remove."""
+
+    def __init__(self, consensus: Consensus, transport: PeerTransport, calls: Calls) -> None:
+        self._consensus = consensus
+        self._transport = transport
+        #: Set by the code that serves the clients.  It waits for their calls, at most for the given seconds.
+        self.send_clients_away: Callable[[float], Awaitable[None]] | None = None
+        calls.serve(_METHOD, self._depart, needs_leader=False)
+
+    async def announce(self, member_id: MemberId) -> None:
+        """Wait until the member's clients have left.  A member that is down or older is removed anyway."""
+        if member_id == self._consensus.node.member_id:
+            await self._depart(b"")
+        elif self._transport.connected(member_id):
+            try:
+                await self._transport.call(member_id, _METHOD, b"", DEPARTURE_S + _ROUND_TRIP_S)
+            except KvError as error:
+                log.info("member %x has not sent its clients away before its removal: %s", member_id, error)
+
+    async def _depart(self, _payload: bytes) -> bytes:
+        if self.send_clients_away is not None:
+            log.info("this member is about to be removed: sending its clients away")
+            await self.send_clients_away(DEPARTURE_S)
+        return b""
