@@ -848,7 +848,9 @@ def test_volumes_grow_one_by_one() -> None:
 def test_a_refused_volume_resize_is_reported_and_blocks_nothing() -> None:
     spec = make_spec(5, storage={"size": "2Gi"})
     observed = settled(spec)
-    observed = replace(observed, claims=tuple(claim(n, resize_refusal="class can't grow") for n in (0, 1, 2)))
+    observed = replace(
+        observed, claims=tuple(claim(n, resize_refusal="must support resize") for n in (0, 1, 2))
+    )
     planned = decide(spec, observed)
     assert isinstance(planned.action, AddLearner)
     assert condition(planned, "StorageReady") == ("False", "ResizeFailed")

@@ -8,6 +8,7 @@ from kvoperator.clients.pod_state import PodState
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.manifests.tls import transport_in
 from kvoperator.model import names, restore
+from kvoperator.model.causes import is_about_other_pods
 from kvoperator.model.common_metadata import recorded_in
 from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED, LABEL_SERVING
 from kvoperator.model.observed import (
@@ -27,8 +28,8 @@ __all__ = ["claim_from", "mounts_claim", "pod_from", "workload_from"]
 
 # If a pod still exists this long after its grace period, its kubelet is gone.
 _OVERDUE_S: Final = 30.0
-_STEPS_OF_GROWTH: Final = ("Resizing", "FileSystemResizePending")
-"""These conditions of a claim have messages that sound like faults, but every growth passes through them."""
+_RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
+"""Other conditions of a claim have messages too, but they are no faults."""
 _SOURCES: Final = ("volumeName", "dataSource", "dataSourceRef", "selector")
 _OWN_INIT_CONTAINERS: Final = (
     restore.RESTORE_CONTAINER,
@@ -72,6 +73,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         is_held="KVCluster" in owners,
         is_orphan="StatefulSet" not in owners,
         waiting_reason=state.waiting_reason,
+        lacks_room=is_about_other_pods(state.why_unscheduled),
         last_exit=state.main.last_exit,
         transport=transport_in(pod),
         quota=annotations.get(names.ANNOTATION_QUOTA),
@@ -145,8 +147,9 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
     spec = claim.get("spec") or {}
     requests = (spec.get("resources") or {}).get("requests") or {}
     capacity = status.get("capacity") or {}
-    conditions = (one for one in status.get("conditions") or () if one.get("type") not in _STEPS_OF_GROWTH)
+    conditions = (one for one in status.get("conditions") or () if one.get("type") in _RESIZE_ERRORS)
     warnings = [str(one.get("message") or "") for one in conditions]
+    growth = (status.get("allocatedResourceStatuses") or {}).get("storage", "")
     return ObservedClaim(
         name=metadata["name"],
         uid=metadata["uid"],
@@ -159,6 +162,8 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         is_unprovisioned=status.get("phase", "Pending") == "Pending" and not any(map(spec.get, _SOURCES)),
         requested_bytes=int(parse_quantity(requests.get("storage", "0"))),
         capacity_bytes=int(parse_quantity(capacity.get("storage", "0"))),
+        # Before Kubernetes 1.31, these states ended in "Failed".
+        is_growth_infeasible=growth.endswith(("ResizeInfeasible", "ResizeFailed")),
         warning=next(filter(None, warnings), ""),
         member_id=MemberId(member_id) if member_id is not None else None,
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,

@@ -13,7 +13,7 @@ from kvoperator.base.accounts import open_accounts
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SNAPSHOTS, KubeApi, Manifest, resource_of
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, JOBS, PODS, SNAPSHOTS, KubeApi, Manifest, resource_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.errors import KubeConflictError, KubeNotFoundError
@@ -22,6 +22,7 @@ from kvoperator.model.actions import (
     AddLearner,
     ApplyChild,
     ConsumeAnnotation,
+    CreateJob,
     CreateSnapshot,
     DeleteClaim,
     DeleteObject,
@@ -54,13 +55,13 @@ async def act_on_cluster(action: Action, context: Context, tools: Tools) -> Sequ
     return [] if context.mode is Mode.FOUNDING and isinstance(action, ApplyChild) else events
 
 
-def healthy_endpoints(context: Context) -> tuple[str, ...]:
+def healthy_endpoints(context: Context, besides: int | None = None) -> tuple[str, ...]:
     """Client URLs of the healthy voters, which know the leader and are up to date."""
     observed, view = context.observed, context.view
     return tuple(
         client_url(observed.name, observed.namespace, ordinal, has_tls=context.spec.has_tls)
         for ordinal, member in view.by_ordinal.items()
-        if not member.is_learner and member.id in view.healthy_ids
+        if not member.is_learner and member.id in view.healthy_ids - {besides}
     )
 
 
@@ -123,6 +124,9 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
             return [
                 Event(reason="VolumeResized", message=f"resizing volume claim {action.name} to {action.size}")
             ]
+        case CreateJob():
+            await kube.create(JOBS, namespace, dict(action.manifest))
+            return [Event(reason="Created", message=action.why)]
         case CreateSnapshot():
             snapshot = {
                 "apiVersion": SNAPSHOTS.api_version,
@@ -177,7 +181,8 @@ async def _change_membership(action: MembershipChange, context: Context, tools: 
                 message=f"promoted {action.pod_name} ({action.member_id:x}) to voter",
             )
         case RemoveMember():
-            await members.remove(endpoints, action.member_id)
+            # Not through that member, which sends its clients away.
+            await members.remove(healthy_endpoints(context, besides=action.member_id), action.member_id)
             return Event(
                 reason="MemberRemoved",
                 message=f"removed {action.pod_name} ({action.member_id:x}): {action.why}",

@@ -33,6 +33,7 @@ RETRY_CONFLICT_S: Final = 0.2
 RETRY_UNAVAILABLE_S: Final = 2.0
 _RETRY_NOT_READY_S: Final = 0.5
 _RETRY_REFUSED_S: Final = 10.0
+_RETRY_GROWTH_S: Final = 30.0
 
 _Act = Callable[[Any, Context, Tools], Awaitable[Sequence[Event]]]
 
@@ -76,7 +77,7 @@ class Executor:
             if isinstance(error, KubeError) and is_refusal(error):
                 self._count(change, "refused")
                 logger.error("the API server refused an action", extra={**where, "error": str(error)})
-                return self._note_refusal(change, error)
+                return self._note_refusal(change, error, context)
             self._count(change, "failed")
             logger.warning(
                 "an action failed; will retry",
@@ -90,6 +91,8 @@ class Executor:
         refusal = memory.refusals.get(self.lane)
         if refusal is not None and refusal.change.action == change.action:
             del memory.refusals[self.lane]
+        if isinstance(change.action, ResizeClaim):
+            memory.refused_growth.pop(change.action.uid, None)
         memory.reported.pop(self.lane, None)
         self._count(change, "done")
         for event in events:
@@ -102,10 +105,11 @@ class Executor:
             self.memory.reported[self.lane] = message
             await self.tools.events.post(self.cluster, Event(reason=reason, message=message, is_warning=True))
 
-    def _note_refusal(self, change: Change[Any], error: KubeError) -> float:
+    def _note_refusal(self, change: Change[Any], error: KubeError, context: Context) -> float:
         memory, action, now_s = self.memory, change.action, self.tools.clock()
         if isinstance(action, ResizeClaim) and isinstance(error, KubeRefusedError):
-            memory.refused_growth[action.uid] = (action.size, str(error), now_s)
+            memory.refused_growth[action.uid] = (context.spec.storage_size, str(error), now_s)
+            memory.attempts[self.lane].put_off(change, now_s + _RETRY_GROWTH_S)
             return RETRY_CONFLICT_S
         memory.refusals[self.lane] = Refusal(change, str(error))
         is_lasting = change.is_optional or isinstance(error, KubeRefusedError)

@@ -18,7 +18,7 @@ from kvoperator.model.spec import ClusterSpec
 __all__ = ["Memory", "Refusal"]
 
 _RESIZE_RETRY_S: Final = 600.0
-"""Seconds until a refused volume growth is tried again. The storage class may allow it by then."""
+"""Seconds until the refusal of a growth is forgotten. The storage class may allow it by then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class Memory:
     refusals: dict[str, Refusal] = field(default_factory=dict)
     """The last refusal in each lane."""
     refused_growth: dict[str, tuple[str, str, float]] = field(default_factory=dict)
-    """The size, the reason and the time of each volume's last refusal, by uid of the claim."""
+    """The spec's size, the reason and the time of each volume's last refusal, by uid of the claim."""
     reported: dict[str, str] = field(default_factory=dict)
     """The last warning that each lane has posted since its last success."""
     written_s: float = 0.0

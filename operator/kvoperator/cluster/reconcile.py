@@ -30,6 +30,7 @@ from kvoperator.cluster.lanes.table import Lane, all_lanes
 from kvoperator.cluster.memory import Memory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_objects
+from kvoperator.cluster.observe_trial import with_trial
 from kvoperator.cluster.observe_upgrade import with_upgrade_facts
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
@@ -168,6 +169,7 @@ class _Pass:
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_upgrade_facts(kube, tools.connect, spec, observed)
+        observed = await with_trial(tools.cache, observed)
         observed = await self._memory.warnings.add_to(observed, spec)
         observed = self._memory.with_refused_growth(observed, spec, now_s)
         return observed, context_of(spec, observed, now_s, self._memory.attempts[SERIAL])

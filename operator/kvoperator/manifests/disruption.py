@@ -3,14 +3,18 @@
 from kvoperator.manifests.metadata import Manifest, owned, stamped
 from kvoperator.model import names
 from kvoperator.model.observed import Role
+from kvoperator.model.serving import SERVING
 
 __all__ = ["disruption_budget"]
 
 
-def disruption_budget(cluster: str, namespace: str, uid: str, *, voters: int) -> Manifest:
+def disruption_budget(
+    cluster: str, namespace: str, uid: str, *, voters: int, can_drain: bool = False
+) -> Manifest:
     """Keep a quorum of ``voters`` running.
 
     The budget of a single member allows its eviction: it would otherwise block the drain forever.
+    With ``can_drain``, a voter stops counting as soon as it leaves the client Service to be removed.
     """
     return stamped(
         {
@@ -23,6 +27,7 @@ def disruption_budget(cluster: str, namespace: str, uid: str, *, voters: int) ->
                     "matchLabels": {
                         **names.selector_labels(cluster),
                         names.LABEL_ROLE: Role.VOTER.value,
+                        **({names.LABEL_SERVING: SERVING} if can_drain else {}),
                     }
                 },
                 # A pod that isn't ready adds nothing to the quorum, and may be the reason for the drain.

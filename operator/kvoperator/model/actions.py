@@ -16,6 +16,7 @@ __all__ = [
     "ApplyChild",
     "BriefAction",
     "ConsumeAnnotation",
+    "CreateJob",
     "CreateSnapshot",
     "DeleteClaim",
     "DeleteObject",
@@ -173,6 +174,12 @@ class CreateSnapshot:
     metadata: Mapping[str, object] = field(default_factory=dict)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateJob:
+    manifest: Mapping[str, object]
+    why: str
+
+
 BriefAction = ApplyChild | PatchPod | PatchClaim
 """One of many short steps. Each names the object's version or uid, so that the API server refuses it if the
 object was replaced."""
@@ -190,6 +197,7 @@ KubeAction = (
     | DeleteClaim
     | ResizeClaim
     | ConsumeAnnotation
+    | CreateJob
     | CreateSnapshot
 )
 
@@ -211,7 +219,7 @@ def needs_second_look(action: Action) -> bool:
             return action.replicas < action.before
         case PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation():
             return False  # the API server refuses them if the object was replaced
-        case AddLearner() | UpdateMember() | MoveLeader() | CreateSnapshot():
+        case AddLearner() | UpdateMember() | MoveLeader() | CreateJob() | CreateSnapshot():
             return False  # they take no vote and no data away
         case _:
             assert_never(action)
@@ -248,6 +256,8 @@ def describe(action: Action) -> str:
             return f"set peer URL of {action.pod_name} ({action.member_id:x}) to {action.peer_url}"
         case MoveLeader():
             return f"move leadership from {action.from_name} to {action.target_name}: {action.why}"
+        case CreateJob():
+            return f"create a Job: {action.why}"
         case CreateSnapshot():
             return f"create KVSnapshot {action.name}"
         case ConsumeAnnotation():

@@ -7,7 +7,9 @@ from kvoperator.model.conditions import Reason
 
 __all__ = [
     "NO_CLASS",
+    "is_about_fixed_size",
     "is_about_missing_class",
+    "is_about_other_pods",
     "is_about_quota",
     "is_about_timeout",
     "may_pass",
@@ -50,3 +52,13 @@ def may_pass(warning: str) -> bool:
 
 def is_about_missing_class(warning: str) -> bool:
     return warning == NO_CLASS or re.search(r'storageclass\S* "[^"]*" not found', warning) is not None
+
+
+def is_about_fixed_size(refusal: str) -> bool:
+    """Whether the API server says that the volume is static, or that its class allows no growth."""
+    return "must support resize" in refusal
+
+
+def is_about_other_pods(message: str) -> bool:
+    """Whether the scheduler has rejected a node because of the pods that already run."""
+    return re.search("anti-affinity|topology spread|Insufficient|Too many pods", message) is not None

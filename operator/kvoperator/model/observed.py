@@ -17,6 +17,7 @@ from kvoperator.model.network import NamespacePolicy
 from kvoperator.model.restore import Progress, RestoreRun
 from kvoperator.model.standbys import Takeover
 from kvoperator.model.status import Images, PreviousStatus
+from kvoperator.model.storage import ObservedTrial
 from kvoperator.model.transport import ObservedTls, Transport
 from kvoperator.model.upgrade import UpgradeFacts
 
@@ -112,6 +113,8 @@ class ObservedPod:
     is_orphan: bool = False
     """No StatefulSet owns it."""
     waiting_reason: str | None = None
+    lacks_room: bool = False
+    """It has no node, because other pods are in its way."""
     last_exit: ContainerExit | None = None
     spec_hash: str | None = None
     quota: str | None = None
@@ -181,6 +184,8 @@ class ObservedClaim:
     """The volume's size; 0 while it has none."""
     resize_refusal: str = ""
     """Why the API server refuses to let the volume grow."""
+    is_growth_infeasible: bool = False
+    """The driver has given up on the requested size."""
     warning: str = ""
     """The latest warning from Kubernetes about its volume."""
     member_id: MemberId | None = None
@@ -195,6 +200,11 @@ class ObservedClaim:
     cluster_name: str | None = None
     """The KVCluster that its label names."""
     restore: Progress | None = None
+
+    @property
+    def granted_bytes(self) -> int:
+        """The request, as far as it is fulfilled."""
+        return min(self.requested_bytes, self.capacity_bytes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -352,6 +362,7 @@ class Observed:
     """The name of the operator's ServiceAccount for the members. Empty means the cluster's name."""
     operator_namespace: str = "kvcluster-system"
     claims: tuple[ObservedClaim, ...] = ()
+    trial: ObservedTrial | None = None
     membership: Membership | None = None
     statuses: Mapping[int, MemberStatus] = field(default_factory=dict)
     """The statuses, by ordinal of the pod that answered."""

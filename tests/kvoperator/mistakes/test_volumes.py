@@ -182,7 +182,7 @@ async def test_a_smaller_size_from_before_this_operator_leaves_the_volumes_as_th
     storage = world.condition("StorageReady")
     assert (storage["status"], storage["message"]) == (
         "True",
-        "3 volumes are bound; data-demo-0 keeps 4Gi",
+        "3 volumes are bound; each keeps 4Gi",
     )
     assert (identities(world), pod_uids(world)) == (before, pods)
     # A new member needs as much space as the others.

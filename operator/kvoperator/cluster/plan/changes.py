@@ -17,6 +17,7 @@ from kvoperator.model.actions import (
     BriefAction,
     PatchClaim,
     PatchPod,
+    ResizeClaim,
     describe,
     needs_second_look,
 )
@@ -108,6 +109,8 @@ def change_of(action: _Action, observed: Observed, message: str = "") -> Change[
         needs_second_look=needs_second_look(action),
         message=message,
     )
+    if isinstance(action, ResizeClaim):
+        return replace(change, subject=f"size of {action.name}")
     if not isinstance(action, BriefAction):
         return change
     change = replace(change, is_brief=True, is_optional=_works_without(action, observed))

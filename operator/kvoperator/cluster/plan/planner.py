@@ -20,7 +20,6 @@ from kvoperator.cluster.plan.decision import (
     wait,
 )
 from kvoperator.cluster.plan.facts import access, origin, past
-from kvoperator.cluster.plan.facts.defaults import with_defaults
 from kvoperator.cluster.plan.facts.mode import Mode, mode_of
 from kvoperator.cluster.plan.facts.spare import place_of_spare
 from kvoperator.cluster.plan.facts.storage import storage_goal
@@ -163,7 +162,7 @@ def context_of(
     Raises:
         SpecError: the spec contradicts what exists.
     """
-    spec = with_defaults(spec, observed)
+    spec = replace(spec, has_new_defaults=observed.has_new_defaults)
     workload = observed.workload
     spec = replace(spec, transport=next_transport(spec, observed, now_s))
     if origin.is_copy(observed):
@@ -180,7 +179,10 @@ def context_of(
     images = observed.status.images or observed.default_images
     current_upgrade = upgrade.current_upgrade(spec, observed, images)
     spec = upgrade.spec_during(current_upgrade, spec)
-    state, storage = past.initial_state(observed), storage_goal(spec, observed, view)
+    is_upgrading = current_upgrade is not None and not current_upgrade.has_failed
+    storage = storage_goal(spec, observed, view, now_s, is_upgrading=is_upgrading)
+    spec = replace(spec, volume_quota_bytes=storage.quota_bytes)
+    state = past.initial_state(observed)
     restarted_at = observed.annotations.get(names.ANNOTATION_RESTARTED_AT, "")
     source, sha256 = _restore_source(spec, observed)
     # Use the current agent: the one that the cluster was created with may lack commands and fixes.

@@ -175,7 +175,8 @@ class FakeKube:
         resource_version: str | None = None,
         subresource: str = "",
     ) -> Manifest:
-        self.before(f"patch{subresource}", resource.plural, patch)
+        named = {**patch, "metadata": {"name": name}} if resource is CLAIMS and "spec" in patch else patch
+        self.before(f"patch{subresource}", resource.plural, named)
         live = self.find(resource, namespace, name)
         if live is None:
             raise KubeNotFoundError(f"patch {name}", code=404)
@@ -224,8 +225,8 @@ class FakeKube:
         return self._objects.get((resource.plural, namespace, name))
 
     def all(self, resource: ResourceType, namespace: str) -> Iterator[Manifest]:
-        """Leaves out the pods of archiver, follower and readers: callers take every pod for a voter's."""
-        others = ("-archiver-0", "-follower-0")
+        """Leaves out the pods and claims of helpers and readers: callers take each for a voter's."""
+        others = ("-archiver-0", "-follower-0", "-trial-x", "-trial-x-trial")
         for plural, space, name in sorted([key for key in self._objects if key[0] == resource.plural]):
             if space == namespace and not (
                 name.endswith(others) or ("-reader-" in name and plural != "events")

@@ -15,6 +15,7 @@ from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 __all__ = [
     "annotate",
     "forget_storage",
+    "grow_claim",
     "identities",
     "lose_node",
     "pod_uids",
@@ -82,6 +83,11 @@ def annotate(world: World, name: str, value: str) -> None:
 def size_of_new_volumes(workload: Manifest) -> str:
     claim: Manifest = workload["spec"]["volumeClaimTemplates"][0]
     return str(claim["spec"]["resources"]["requests"]["storage"])
+
+
+def grow_claim(world: World, claim: Manifest, size: str) -> None:
+    """Raise the request, as an autoresizer does."""
+    world.kube.update(CLAIMS, claim, lambda live: live["spec"]["resources"]["requests"].update(storage=size))
 
 
 def forget_storage(world: World) -> None:

@@ -2,8 +2,10 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import yaml
 from kvoperator.clients.kube import CLUSTERS, PODS, USERS, Manifest, ResourceType, resource_of
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.names import ordinal_of
@@ -12,17 +14,25 @@ from kvoperator.model.standbys import source_digest
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import Accounts, pods_that_admit_users
 from kvtest.operator.archiver import POD, SimulatedArchiver
+from kvtest.operator.drivers import UNBOUND
 from kvtest.operator.follower import SimulatedFollower
 from kvtest.operator.restores import RestoringWorld
 from kvtest.operator.truth import Truth
 from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 
-__all__ = ["THREE_ZONES", "Site"]
+__all__ = ["THREE_ZONES", "Site", "production_spec"]
 
 THREE_ZONES: Final = {"node-1": "a", "node-2": "b", "node-3": "c"}
 _NODES: Final = ResourceType("v1", "nodes", "Node")
 _NOTICE_S: Final = 40
 """Kubernetes takes this long to notice that a node is gone."""
+
+
+def production_spec(*fields: str) -> Manifest:
+    """The spec that the production guide recommends, or only these fields of it."""
+    text = (Path(__file__).parents[4] / "docs/examples/production.yaml").read_text()
+    spec = next(yaml.safe_load_all(text))["spec"]
+    return {name: spec[name] for name in fields or spec}
 
 
 class End(NamedTuple):
@@ -74,6 +84,7 @@ class Site(RestoringWorld):
         """Each node's zone; empty for a node without the label."""
         self.emptiest = min(zones)
         """The node that the scheduler prefers, unless a pod avoids it."""
+        self.members_per_node = 110
         self.off_since_s: dict[str, float] = {}
         self.has_operator = True
         self.continued: dict[str, str] = {}
@@ -135,18 +146,30 @@ class Site(RestoringWorld):
     def run_stateful_set(self) -> None:
         """The scheduler takes the pods in the order of their creation. A volume stays on its first node."""
         super().run_stateful_set()
-        for pod in list(self.kube.all(PODS, NAMESPACE)):
-            if "nodeName" not in pod["spec"] and (claim := self.claim_of(pod)):
-                taken = [one["spec"].get("nodeName") for one in self.kube.all(PODS, NAMESPACE)]
-                node = self._volume_nodes.setdefault(claim["metadata"]["uid"], self._best(taken, pod))
-                self._schedule(pod, node)
+        for pod in sorted(
+            self.kube.all(PODS, NAMESPACE), key=lambda pod: pod["metadata"]["creationTimestamp"]
+        ):
+            is_waiting = "nodeName" not in pod["spec"] and "deletionTimestamp" not in pod["metadata"]
+            if is_waiting and (claim := self.claim_of(pod)):
+                self._schedule(pod, claim)
 
-    def _schedule(self, pod: Manifest, node: str) -> None:
-        refusal = {"type": "PodScheduled", "status": "False", "message": "volume node affinity conflict"}
-        status = {"phase": "Pending", **({"conditions": [refusal]} if node in self.off_since_s else {})}
-        if pod["status"] != status:
-            self.kube.update(PODS, pod, lambda one: one.update(status=status))
-        self._bind(self.kube.find(PODS, NAMESPACE, pod["metadata"]["name"]), node)
+    def _schedule(self, pod: Manifest, claim: Manifest) -> None:
+        taken = [other["spec"].get("nodeName") for other in self.kube.all(PODS, NAMESPACE)]
+        node = self._volume_nodes.get(claim["metadata"]["uid"]) or self._best(taken, pod)
+        why = ""
+        if claim["status"]["phase"] != "Bound":
+            why = UNBOUND
+        elif node in self.off_since_s:
+            why = "volume node affinity conflict"
+        elif node in taken and "required" in str(pod["spec"]["affinity"].get("podAntiAffinity")):
+            why = "node(s) didn't match pod anti-affinity rules"
+        elif taken.count(node) >= self.members_per_node:
+            why = "Insufficient memory"
+        refusal = {"conditions": [{"type": "PodScheduled", "status": "False", "message": why}]} if why else {}
+        self.kube.update(PODS, pod, lambda live: live.update(status={"phase": "Pending", **refusal}))
+        if not why:
+            self._volume_nodes[claim["metadata"]["uid"]] = node
+            self._bind(pod, node)
 
     def run_kubelet(self, pod: Manifest) -> None:
         if self._is_off(pod):

@@ -60,6 +60,7 @@ from kvoperator.model.status import Images, from_timestamp, to_timestamp
 from kvoperator.user.reconcile import UserReconciler
 from kvtest.operator.accounts import Accounts, simulated_accounts
 from kvtest.operator.archiver import WORKLOAD, SimulatedArchiver
+from kvtest.operator.drivers import DRIVERS, IN_USE, Driver, run_trial_job
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOWER, SimulatedFollower
 from kvtest.operator.readers import READERS, SimulatedReaders
@@ -200,6 +201,7 @@ class World:
         self.data_bytes = 2**20
         self.allows_growth = True
         """Whether the storage class allows volumes to grow."""
+        self._growing_since_s: dict[tuple[str, str], float] = {}
         self._ids = iter(range(0x1000, 0x100000))
         self.kube.before, self.kube.after, self.kube.delay = self._before, self._after, self._delay
         self.restart_operator()
@@ -319,10 +321,16 @@ class World:
             if (
                 (verb, plural) == ("patch", "persistentvolumeclaims")
                 and "spec" in (obj or {})
-                and not self.allows_growth
+                and not self._may_grow(obj.get("metadata", {}).get("name", ""))
             ):
                 raise KubeRefusedError("the storage class must support resize", code=403)
         self._maybe_fail(verb, is_after=False)
+
+    def _may_grow(self, claim_name: str) -> bool:
+        claim = self.kube.find(CLAIMS, NAMESPACE, claim_name) or {"spec": {}}
+        return (
+            self.allows_growth and DRIVERS.get(claim["spec"].get("storageClassName"), Driver()).allows_growth
+        )
 
     def _after(self, verb: str, _plural: str, _obj: Manifest | None) -> None:
         if self.is_operator_acting:
@@ -725,7 +733,7 @@ class World:
                     "labels": dict(template["metadata"]["labels"]),
                 },
                 "spec": template["spec"],
-                "status": {"phase": "Pending"},
+                "status": {"phase": "Pending", "conditions": [IN_USE]},
             },
         )
         self.disks[claim["metadata"]["uid"]] = None
@@ -735,17 +743,27 @@ class World:
     def _provision(self, claim: Manifest) -> None:
         """Make a claim's volume, or let it grow."""
         wanted = claim["spec"]["resources"]["requests"]["storage"]
-        if claim["status"].get("capacity") == {"storage": wanted} or "deletionTimestamp" in claim["metadata"]:
+        capacity = parse_quantity(claim["status"].get("capacity", {}).get("storage", 0))
+        if capacity >= parse_quantity(wanted) or "deletionTimestamp" in claim["metadata"]:
             return
         storage_class = claim["spec"].get("storageClassName")
+        driver = DRIVERS.get(storage_class, Driver())
+        if capacity and driver.growth_s is None:
+            return
+        since_s = self._growing_since_s.setdefault((claim["metadata"]["uid"], wanted), self.now_s)
         if storage_class in self.missing_classes:
             if storage_class is not None:  # otherwise there is only a Normal Event
                 message = f'storageclass.storage.k8s.io "{storage_class}" not found'
                 self._warn(claim, "ProvisioningFailed", message)
-        elif parse_quantity(wanted) > self.max_bytes:
+        elif parse_quantity(wanted) > parse_quantity(driver.disk or self.max_bytes):
             self._warn(claim, "VolumeResizeFailed", f"{wanted} is more than the disk array has")
+            if capacity:
+                given_up = {"allocatedResourceStatuses": {"storage": "ControllerResizeInfeasible"}}
+                self.kube.update(CLAIMS, claim, lambda live: live["status"].update(given_up))
+        elif capacity and self.now_s - since_s < driver.growth_s:
+            self._warn(claim, "VolumeResizeFailed", "rpc error: code = DeadlineExceeded")
         else:
-            bound = {"phase": "Bound", "capacity": {"storage": wanted}}
+            bound = {"phase": "Bound", "capacity": {"storage": driver.disk or wanted}, "conditions": [IN_USE]}
             self.kube.update(CLAIMS, claim, lambda one: one.update(status=bound))
 
     def _warn(self, about: Manifest, reason: str, message: str) -> None:
@@ -970,6 +988,7 @@ class World:
         self.archiver.run(self)
         self.follower.run(self)
         self.readers.run(self)
+        run_trial_job(self, NAMESPACE)
 
     async def step(self) -> None:
         """Do one random thing."""

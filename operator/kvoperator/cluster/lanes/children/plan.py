@@ -52,7 +52,8 @@ def _wanted(context: Context) -> Iterator[tuple[ChildKind, Manifest]]:
     # now asks for.
     if context.view.membership is not None or ChildKind.DISRUPTION_BUDGET not in observed.children:
         voters = max(context.spec.replicas, len(context.view.voter_ids))
-        yield ChildKind.DISRUPTION_BUDGET, disruption_budget(name, namespace, uid, voters=voters)
+        budget = disruption_budget(name, namespace, uid, voters=voters, can_drain=can_drain(observed))
+        yield ChildKind.DISRUPTION_BUDGET, budget
     if (policy := wanted_policy(context.spec, observed)) is not None:
         yield ChildKind.NETWORK_POLICY, policy
     if _is_founded_for_good(observed) and not _waits_for_authentication(context):

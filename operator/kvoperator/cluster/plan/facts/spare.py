@@ -1,21 +1,72 @@
-"""Keeps the members spread while a spare member helps to replace their volumes.
-
-With three zones and three members, the spare shares a zone with one of them. When that one is replaced, the
-scheduler sees a pod in each zone, and picks any. Its new volume would then tie it to a neighbour for good.
-"""
+"""When a spare member may help to replace the volumes, and when it gives way."""
 
 from collections import Counter
 from collections.abc import Sequence
+from typing import Final
 
 from kvoperator.cluster.plan.facts.view import ClusterView
+from kvoperator.model.causes import is_about_quota
 from kvoperator.model.observed import Observed, ObservedPod
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import ClusterSpec, Retention
+from kvoperator.model.status import OperationType
 
-__all__ = ["place_of_spare"]
+__all__ = ["has_spare_failed", "is_rolling_out", "may_have_spare", "place_of_spare"]
+
+_NODE_PATIENCE_S: Final = 180.0
+"""A spare that votes keeps its node this long while a member lacks one. An autoscaler may still add one."""
+
+
+def is_rolling_out(spec: ClusterSpec, observed: Observed) -> bool:
+    """Whether a member has yet to restart with the StatefulSet's template, or to serve again."""
+    workload, operation = observed.workload, observed.status.operation
+    has_begun = operation is not None and operation.type is OperationType.ROLLOUT
+    return workload is not None and any(
+        pod.spec_hash != workload.spec_hash
+        or workload.restarted_at not in (None, pod.restarted_at)
+        or (has_begun and not pod.is_ready)
+        for pod in observed.pods
+        if pod.ordinal < spec.replicas
+    )
+
+
+def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
+    """Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node."""
+    voters = view.voter_ordinals
+    return spec.replicas in voters or (
+        not awaits_rollout and all(n in voters and _has_node(observed.pod(n)) for n in range(spec.replicas))
+    )
+
+
+def _has_node(pod: ObservedPod | None) -> bool:
+    return pod is not None and not pod.is_terminating and (bool(pod.node) or pod.phase == "Running")
+
+
+def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float) -> bool:
+    """Whether to go on without a spare. A single member can't."""
+    workload, pod = observed.workload, observed.pod(spec.replicas)
+    if spec.replicas == 1 or workload is None or view.membership is None:
+        return False
+    if spec.replicas in view.voter_ordinals:
+        waiting = (other for other in observed.pods if other.lacks_room)
+        return any(now_s - other.created_s >= _NODE_PATIENCE_S for other in waiting)
+    if pod is not None:
+        # Don't wait for room: the pod would take the node of the next member that is evicted.
+        member = view.by_ordinal.get(spec.replicas)
+        is_late = now_s - pod.created_s >= spec.progress_deadline_s and not (member and member.has_started)
+        return pod.lacks_room or is_late
+    if workload.replicas > spec.replicas:
+        return is_about_quota(workload.warning)
+    claim = observed.claim(spec.replicas)
+    is_left_over = claim is not None and claim.member_id is not None and claim.created_s < workload.created_s
+    return is_left_over and spec.when_scaled is Retention.RETAIN
 
 
 def place_of_spare(spec: ClusterSpec, observed: Observed, view: ClusterView) -> dict[str, str] | None:
-    """The spare's zone or node, if a member needs a place, and that one will be the emptiest."""
+    """The spare's zone or node, if a member needs a place, and that one will be the emptiest.
+
+    With three zones and three members, the spare shares a zone with one of them. When that one is replaced,
+    the scheduler sees a pod in each zone, and picks any. Its new volume would tie it to a neighbour for good.
+    """
     spare = observed.pod(spec.replicas) if spec.replicas in view.by_ordinal else None
     started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}
     staying = [pod for pod in observed.pods if pod.ordinal < spec.replicas and pod.ordinal in started]

@@ -1,25 +1,30 @@
-"""Which volumes an edit of `spec.storage` has outdated.
+"""What the volumes should become: the size of new ones, the quota, and the change for each.
 
-Only an edit replaces volumes. Otherwise they may differ from the spec for good reasons: they were adopted, a
-policy chooses their class, or an earlier operator has left them as they were. So `status.storage` records
-the spec that the operator has seen, and an edit until it is carried out.
+Sizes come from the spec and from requests. A capacity only shows whether a size is covered, because local and
+static volumes report their whole disk.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kvoperator.cluster.plan.facts.claims import own_claims, used_claims
-from kvoperator.cluster.plan.facts.defaults import VOLUME_PARTS
+from kvoperator.cluster.plan.facts.spare import has_spare_failed, is_rolling_out, may_have_spare
+from kvoperator.cluster.plan.facts.storage_edit import storage_record
 from kvoperator.cluster.plan.facts.view import ClusterView
-from kvoperator.model.causes import is_about_quota
+from kvoperator.cluster.plan.facts.volume_change import Sizes, Treatment, VolumeChange, volume_change
 from kvoperator.model.observed import Observed, ObservedClaim, ObservedWorkload
 from kvoperator.model.quantity import parse_quantity, quantity_text
-from kvoperator.model.sections import StorageStatus
 from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.storage import Method, StorageEdit, StorageRecord
 
 __all__ = ["StorageGoal", "storage_goal"]
 
+# Running members follow the quota, so never change these two numbers to make it smaller.
+_VOLUME_PARTS: Final = 3
+"""The data, a snapshot from the leader, and the log together with LevelDB's rewriting."""
+_MAX_QUOTA_BYTES: Final = 8 * 2**30
+"""More data takes long to copy, and its keys take much memory."""
 _ROOM_FACTOR: Final = 5
 """A smaller volume must have this many times the size of the data. The default quota is a third of it, and
 members give up history from 70 % of the quota."""
@@ -29,121 +34,155 @@ _LOG_BYTES: Final = 64 * 2**20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StorageGoal:
-    section: StorageStatus
+    record: StorageRecord
     size: str
-    """The size of new volumes. It is larger than the spec's while the others keep a larger one."""
+    """The size of new volumes. It is larger than the spec's while another volume keeps a larger one."""
+    quota_bytes: int | None
+    """None if the quota doesn't come from the volumes."""
+    changes: Mapping[int, VolumeChange]
+    """By ordinal."""
     member_count: int
-    """`spec.replicas`, and one spare while a member has an outdated volume."""
-    is_class_outdated: bool = False
-    """The StatefulSet still has the class from before the edit."""
-    outdated: Mapping[int, str] = field(default_factory=dict)
-    """Why a volume must be replaced, by ordinal."""
-    lacks_room: bool = False
+    """`spec.replicas`, and the spare if one is wanted now."""
+    lacks_room: bool
     """The data isn't known to fit into the smaller volumes that an edit asks for."""
+    awaits_rollout: bool
 
-    def accepts_template(self, spec: ClusterSpec, workload: ObservedWorkload) -> bool:
+    @property
+    def method(self) -> Method | None:
+        """None unless an edit is under way."""
+        return self.record.edit.method if self.record.edit else None
+
+    @property
+    def outdated(self) -> Mapping[int, str]:
+        """Why a volume must be replaced, by ordinal."""
+        return {n: change.why for n, change in self.changes.items() if change.treatment is Treatment.REPLACE}
+
+    def accepts_template(self, workload: ObservedWorkload) -> bool:
         """Whether new volumes of this StatefulSet would have the right class and size."""
-        template_bytes = parse_quantity(workload.claim_size or "0")
-        has_size = spec.storage_bytes <= template_bytes <= parse_quantity(self.size)
-        return has_size and not self.is_class_outdated
+        # A policy may change the class in each new StatefulSet, so look only at the one from before the edit.
+        is_former = self.record.edit is not None and workload.uid == self.record.edit.workload_uid
+        has_class = not is_former or workload.storage_class == self.record.storage_class
+        return has_class and _bytes(workload.claim_size or "0") == _bytes(self.size)
 
 
-def storage_goal(spec: ClusterSpec, observed: Observed, view: ClusterView) -> StorageGoal:
-    section: StorageStatus = {"size": spec.storage_size}
-    if spec.storage_class is not None:
-        section["storageClassName"] = spec.storage_class
-    largest = max((claim.capacity_bytes for claim in own_claims(observed)), default=0)
-    size = spec.storage_size if spec.storage_bytes >= largest else quantity_text(largest)
-    goal = StorageGoal(section=section, size=size, member_count=spec.replicas)
-    if (edit := _edit(section, observed)) is None:
-        return goal
-    goal = _after_edit(goal, edit, spec, observed, view)
-    return goal if _is_reached(goal, spec, observed) else replace(goal, section={**section, "edit": edit})
-
-
-def _after_edit(
-    goal: StorageGoal, edit: Mapping[str, str], spec: ClusterSpec, observed: Observed, view: ClusterView
+def storage_goal(
+    spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float, *, is_upgrading: bool
 ) -> StorageGoal:
-    workload = observed.workload
-    # Somebody may have grown the volumes by hand, so only a lower size in the spec makes them smaller.
-    is_lowered = spec.storage_bytes < parse_quantity(edit.get("formerSize", "0"))
-    may_shrink = is_lowered and _has_room(spec, observed, view)
-    outdated = {
-        claim.ordinal: why
-        for claim in own_claims(observed)
+    record, workload = storage_record(spec, observed), observed.workload
+    edit = record.edit or StorageEdit()
+    new_bytes, lacks_room = _new_size(spec, observed, view, edit)
+    quota_bytes = _quota_bytes(spec, observed, new_bytes)
+    # In whole MiB, which undoes the rounding in the quota.
+    for_quota = min(-(-(quota_bytes or 0) * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
+    changes = {}
+    for claim in own_claims(observed):
+        holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= (quota_bytes or 0)
+        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else for_quota), new_bytes)
         # A later volume is the best that the StatefulSet can make. Its successor would be the same.
-        if workload is None or claim.created_s <= workload.created_s
-        if (why := _why_outdated(spec, claim, may_shrink=may_shrink))
-    }
-    return replace(
-        goal,
-        size=spec.storage_size if may_shrink else goal.size,
-        is_class_outdated=workload is not None
-        and workload.uid == edit.get("statefulSetUID")
-        and workload.storage_class != spec.storage_class,
-        outdated=outdated,
-        member_count=spec.replicas + _needs_spare(spec, view, outdated),
-        lacks_room=is_lowered
-        and not may_shrink
-        and any(_is_too_large(spec, claim) for claim in used_claims(spec, observed)),
+        is_later = workload is not None and claim.created_s > workload.created_s
+        changes[claim.ordinal] = volume_change(claim, StorageEdit() if is_later else edit, sizes)
+    goal = StorageGoal(
+        record=record,
+        size=spec.storage_size if new_bytes == spec.storage_bytes else quantity_text(new_bytes),
+        quota_bytes=quota_bytes,
+        changes=changes,
+        member_count=spec.replicas,
+        lacks_room=lacks_room,
+        awaits_rollout=is_upgrading or is_rolling_out(spec, observed),
     )
+    if record.edit is None or _is_reached(goal, spec, observed):
+        return replace(goal, record=replace(record, edit=None))
+    return _with_method(goal, edit, spec, observed, view, now_s)
 
 
-def _needs_spare(spec: ClusterSpec, view: ClusterView, outdated: Mapping[int, str]) -> bool:
-    """There is one learner at a time, so a spare that may never start gives way to a missing voter."""
-    voters = {ordinal for ordinal, member in view.by_ordinal.items() if not member.is_learner}
-    has_turn = spec.replicas in voters or voters.issuperset(range(spec.replicas))
-    return has_turn and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in outdated)
+def _with_method(
+    goal: StorageGoal,
+    edit: StorageEdit,
+    spec: ClusterSpec,
+    observed: Observed,
+    view: ClusterView,
+    now_s: float,
+) -> StorageGoal:
+    method, trial = edit.method, observed.trial
+    passed = (trial.storage_class, trial.size_bytes) if trial and trial.has_passed else None
+    if method is Method.SPARE and has_spare_failed(spec, observed, view, now_s):
+        method = Method.TRIAL
+    elif method is Method.TRIAL and passed == (spec.storage_class, _bytes(goal.size)):
+        method = Method.IN_PLACE
+    has_spare = (
+        method is Method.SPARE
+        and any(ordinal < spec.replicas and ordinal in view.by_ordinal for ordinal in goal.outdated)
+        and may_have_spare(spec, observed, view, awaits_rollout=goal.awaits_rollout)
+    )
+    record = replace(goal.record, edit=replace(edit, method=method))
+    return replace(goal, record=record, member_count=spec.replicas + has_spare)
+
+
+def _bytes(size: str) -> int:
+    return int(parse_quantity(size))
+
+
+def _new_size(
+    spec: ClusterSpec, observed: Observed, view: ClusterView, edit: StorageEdit
+) -> tuple[int, bool]:
+    """The size of new volumes, and whether only the data keeps it above the spec's."""
+    claims = [
+        claim
+        for claim in own_claims(observed)
+        if claim.capacity_bytes and (claim.ordinal < spec.replicas or observed.pod(claim.ordinal))
+    ]
+    largest = max([spec.storage_bytes, *(claim.granted_bytes for claim in claims)])
+    former_bytes = edit.former_bytes or 0
+    # If a volume is larger than the spec has asked for, somebody else has grown it.
+    if spec.storage_bytes >= former_bytes or largest > former_bytes:
+        return largest, False
+    if _has_room(spec, observed, view, claims):
+        return spec.storage_bytes, False
+    if min((claim.capacity_bytes for claim in claims), default=0) >= former_bytes:
+        largest = former_bytes  # the quota has followed it, even if no request has
+    return largest, largest > spec.storage_bytes
+
+
+def _has_room(
+    spec: ClusterSpec, observed: Observed, view: ClusterView, claims: Sequence[ObservedClaim]
+) -> bool:
+    """Once a member runs on a smaller volume, the change goes on while the data fits the new quota."""
+    sizes = [status.data_bytes for status in observed.statuses.values()]
+    started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}
+    has_begun = any(
+        claim.ordinal in started and claim.requested_bytes == spec.storage_bytes for claim in claims
+    )
+    factor = _VOLUME_PARTS if has_begun else _ROOM_FACTOR
+    return bool(sizes) and max(sizes) * factor + _LOG_BYTES <= spec.storage_bytes
+
+
+def _quota_bytes(spec: ClusterSpec, observed: Observed, new_bytes: int) -> int | None:
+    """The quota rises when all volumes have grown. It falls only with the size of new volumes."""
+    if not spec.has_new_defaults or spec.config.quota_bytes:
+        return None
+    # Volumes that former members have left don't count, not even while they keep the cluster from growing.
+    running = [pod.ordinal + 1 for pod in observed.pods]
+    count = max([observed.workload.replicas if observed.workload else 0, *running]) or spec.replicas
+    usable = (
+        min(claim.capacity_bytes or claim.requested_bytes, max(claim.requested_bytes, spec.storage_bytes))
+        for claim in observed.claims
+        if claim.ordinal < min(count, spec.replicas)
+    )
+    covered = min(filter(None, usable), default=spec.storage_bytes) // _VOLUME_PARTS
+    # A pod that waits for its volume has a quota that no volume has covered yet.
+    quotas = (pod.quota or "" for pod in observed.pods if pod.phase != "Pending")
+    present = max((int(quota) for quota in quotas if quota.isdecimal()), default=0)
+    return min(max(covered, min(present, new_bytes // _VOLUME_PARTS)), _MAX_QUOTA_BYTES)
 
 
 def _is_reached(goal: StorageGoal, spec: ClusterSpec, observed: Observed) -> bool:
     workload = observed.workload
     return (
         workload is not None
-        and goal.accepts_template(spec, workload)
-        and not (goal.lacks_room or observed.status.operation)
+        and goal.accepts_template(workload)
+        and not (goal.lacks_room or observed.status.operation or observed.pod(spec.replicas))
         and all(
-            claim.ordinal not in goal.outdated and claim.capacity_bytes >= spec.storage_bytes
+            claim.capacity_bytes and goal.changes[claim.ordinal].treatment is Treatment.KEEP
             for claim in used_claims(spec, observed)
         )
     )
-
-
-def _edit(wanted: StorageStatus, observed: Observed) -> dict[str, str] | None:
-    """The edit under way. Without a status, the spec counts as unchanged, so that nothing is replaced."""
-    seen = observed.status.sections.get("storage")
-    if seen is None:
-        return None
-    if all(seen.get(key) == wanted.get(key) for key in ("size", "storageClassName")):
-        return seen.get("edit")
-    sizes = seen.get("size", "0"), seen.get("edit", {}).get("formerSize", "0")
-    uid = observed.workload.uid if observed.workload else ""
-    return {"statefulSetUID": uid, "formerSize": max(sizes, key=parse_quantity)}
-
-
-def _has_room(spec: ClusterSpec, observed: Observed, view: ClusterView) -> bool:
-    """Once a member runs on a smaller volume, the change goes on while the data fits the new quota."""
-    sizes = [status.data_bytes for status in observed.statuses.values()]
-    started = {ordinal for ordinal, member in view.by_ordinal.items() if member.has_started}
-    has_begun = any(
-        claim.ordinal in started and claim.requested_bytes == spec.storage_bytes for claim in observed.claims
-    )
-    factor = VOLUME_PARTS if has_begun else _ROOM_FACTOR
-    return bool(sizes) and max(sizes) * factor + _LOG_BYTES <= spec.storage_bytes
-
-
-def _is_too_large(spec: ClusterSpec, claim: ObservedClaim) -> bool:
-    """A provisioner may round a size up, and a growth may have failed."""
-    return min(claim.requested_bytes, claim.capacity_bytes or claim.requested_bytes) > spec.storage_bytes
-
-
-def _why_outdated(spec: ClusterSpec, claim: ObservedClaim, *, may_shrink: bool) -> str:
-    if spec.storage_class not in (None, claim.storage_class):
-        return f"its volume doesn't have the class {spec.storage_class}"
-    if may_shrink and _is_too_large(spec, claim):
-        return f"its volume is larger than {spec.storage_size}"
-    # A quota that refuses a growth would refuse a further volume too.
-    can_grow = not claim.resize_refusal or is_about_quota(claim.resize_refusal)
-    if claim.capacity_bytes < spec.storage_bytes and not can_grow:
-        return f"its volume can't grow to {spec.storage_size}"
-    return ""

@@ -56,6 +56,10 @@ class ClusterView:
         return tuple(member.id for member in self.membership.voters) if self.membership else ()
 
     @property
+    def voter_ordinals(self) -> frozenset[int]:
+        return frozenset(ordinal for ordinal, member in self.by_ordinal.items() if not member.is_learner)
+
+    @property
     def member_ids(self) -> tuple[MemberId, ...]:
         return tuple(member.id for member in self.membership.members) if self.membership else ()
 

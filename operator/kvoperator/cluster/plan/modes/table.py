@@ -115,6 +115,7 @@ MODES: Final = {
             restoring.begin,
             # These rules need no quorum. Some of them may restore it.
             *_KEEP_PODS,
+            new_volumes.free_node,
             membership.start_missing_pods,
             founding.wait_for_cluster_id,
             marks.label_pods,
@@ -136,6 +137,8 @@ MODES: Final = {
             repair.correct_peer_url,
             peer_urls.change_scheme,
             repair.repair,
+            new_volumes.dismiss_spare,
+            new_volumes.end_trial,
             # Finish with the current learner before adding or removing other members.
             membership.promote_learner,
             # Remove what former members left before adding new ones.
@@ -146,6 +149,7 @@ MODES: Final = {
             drain.end_drains,
             repair.place_again,
             membership.grow,
+            new_volumes.run_trial,
             # Restart members only when the membership is as specified.
             rollout.hold_restarts,
             upgrade.prepare,

@@ -88,7 +88,7 @@ def report(
         writes_at_risk=risk.writes_at_risk(context, sections.get("backup") or {}, features),
         sections={
             **sections,
-            "storage": context.storage.section,
+            "storage": context.storage.record.to_json(),
             "advice": advice or None,
             "restore": restore_section(context) or None,
         },

@@ -3,10 +3,12 @@
 from collections.abc import Sequence
 
 from kvoperator.cluster.plan.decision import Context, Decision
-from kvoperator.cluster.plan.remedies import by_patch
+from kvoperator.cluster.plan.facts.volume_change import Treatment
+from kvoperator.cluster.plan.remedies import by_patch, by_request
 from kvoperator.model.advice import Verdict, advise
-from kvoperator.model.causes import is_about_missing_class, is_about_quota
+from kvoperator.model.causes import is_about_fixed_size, is_about_missing_class, is_about_quota
 from kvoperator.model.conditions import Condition, ConditionType, Reason
+from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import Observed, ObservedClaim
 from kvoperator.model.quantity import quantity_text
 
@@ -48,7 +50,7 @@ def _sizes(context: Context) -> Verdict:
     if left := [claim.name for claim in used if claim.ordinal in storage.outdated]:
         return Verdict(Reason.RESIZING, f"these volume claims will be replaced: {', '.join(left)}")
     for claim in used:
-        if (claim.capacity_bytes or claim.requested_bytes) < spec.storage_bytes:
+        if storage.changes[claim.ordinal].treatment is Treatment.GROW:
             return _growing(context, claim)
     if storage.lacks_room and context.observed.statuses:
         problem = f"{spec.storage_size} leaves too little room. Delete keys and compact"
@@ -58,17 +60,23 @@ def _sizes(context: Context) -> Verdict:
 
 
 def _as_they_are(context: Context, claims: Sequence[ObservedClaim]) -> Verdict:
-    """Say how the volumes differ from the spec, although no edit is left to carry out."""
+    """Say how the volumes differ from each other or the spec, although no edit is left to carry out."""
+    wanted = context.spec.storage_class
+    if wanted is None and len({claim.storage_class for claim in claims}) > 1:
+        classes = ", ".join(f"{claim.name} has {claim.storage_class or 'none'}" for claim in claims)
+        advice = "To give all volumes one class, set spec.storage.storageClassName"
+        return Verdict(Reason.OTHER_STORAGE_CLASS, f"the classes differ: {classes}. {advice}")
+    if others := [claim for claim in claims if wanted not in (None, claim.storage_class)]:
+        classes = ", ".join(f"{claim.name} keeps the class {claim.storage_class}" for claim in others)
+        advice = "To replace such volumes, remove spec.storage.storageClassName, and set it again"
+        return Verdict(Reason.OTHER_STORAGE_CLASS, f"{classes}. {advice}")
     message = f"{len(context.own_claims)} volumes are bound"
-    for claim in claims:
-        if context.spec.storage_class not in (None, claim.storage_class):
-            advice = "To replace such volumes, remove spec.storage.storageClassName, and set it again"
-            return Verdict(
-                Reason.OTHER_STORAGE_CLASS, f"{claim.name} keeps the class {claim.storage_class}. {advice}"
-            )
-    larger = (claim for claim in claims if claim.requested_bytes > context.spec.storage_bytes)
-    if kept := next(larger, None):
-        message += f"; {kept.name} keeps {quantity_text(kept.capacity_bytes)}"
+    sizes = {claim.name: max(claim.granted_bytes, context.spec.storage_bytes) for claim in claims}
+    if len(set(sizes.values())) > 1:
+        listed = ", ".join(f"{name} has {quantity_text(size)}" for name, size in sizes.items())
+        message += f"; their sizes differ: {listed}"
+    elif (size_bytes := max(sizes.values(), default=0)) > context.spec.storage_bytes:
+        message += f"; each keeps {quantity_text(size_bytes)}"
     return Verdict(Reason.BOUND, message)
 
 
@@ -87,21 +95,35 @@ def _with_advice(observed: Observed, problem: str) -> str:
 
 
 def _growing(context: Context, claim: ObservedClaim) -> Verdict:
-    problem, deadline_s = claim.resize_refusal or claim.warning, context.spec.progress_deadline_s
-    if not problem and context.untrue_s(ConditionType.STORAGE_READY) >= deadline_s and not context.operation:
-        problem = f"it hasn't grown in {deadline_s:.0f} s. Some drivers need a restart of the pod"
-    if not problem:
-        return Verdict(
-            Reason.RESIZING, f"volume claim {claim.name} is growing to {context.spec.storage_size}"
-        )
-    size_bytes = claim.capacity_bytes or claim.requested_bytes
-    size = quantity_text(size_bytes)
-    patch = {"storage": {"size": size}}
-    if (context.spec.config.quota_bytes or 0) > size_bytes:
-        patch["config"] = {"quota": size}  # a larger one would make the spec invalid
-    problem = f"volume claim {claim.name} can't grow from {size} to {context.spec.storage_size}: {problem}"
-    if claim.resize_refusal and "edit" not in context.storage.section:
-        problem += ". After the next edit of spec.storage, the operator replaces such volumes"
-    return advise(
-        Reason.RESIZE_FAILED, problem, by_patch(context.observed, "To keep the present size", patch)
-    )
+    spec, observed = context.spec, context.observed
+    size_bytes = context.storage.changes[claim.ordinal].size_bytes
+    wanted = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
+    if not (problem := _why_stuck(context, claim)):
+        detail = claim.warning and f"; the driver tries again after: {claim.warning}"
+        return Verdict(Reason.RESIZING, f"volume claim {claim.name} is growing to {wanted}{detail}")
+    size, remedies = quantity_text(claim.granted_bytes), []
+    is_fixed = is_about_fixed_size(claim.resize_refusal)
+    if is_fixed:
+        problem += ". After the next edit of spec.storage.size, the operator replaces such volumes"
+    # Whatever has refused the size itself would refuse a new volume too.
+    if spec.replicas > 1 and (is_fixed or not (claim.resize_refusal or claim.is_growth_infeasible)):
+        purpose = f"If its class can make a new volume of {wanted}, replace the member"
+        remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, claim.ordinal))
+    if claim.granted_bytes < spec.storage_bytes:
+        patch = {"storage": {"size": size}}
+        if (spec.config.quota_bytes or 0) > claim.granted_bytes:
+            patch["config"] = {"quota": size}  # a larger one would make the spec invalid
+        remedies.append(by_patch(observed, "To keep the present size", patch))
+    problem = f"volume claim {claim.name} can't grow from {size} to {wanted}: {problem}"
+    return advise(Reason.RESIZE_FAILED, problem, *remedies)
+
+
+def _why_stuck(context: Context, claim: ObservedClaim) -> str:
+    """A driver's warning alone proves nothing: it tries again after timeouts and rate limits."""
+    deadline_s = context.spec.progress_deadline_s
+    if claim.resize_refusal or claim.is_growth_infeasible:
+        return claim.resize_refusal or claim.warning or "its driver has given up"
+    if context.untrue_s(ConditionType.STORAGE_READY) < deadline_s or context.operation:
+        return ""
+    silence = f"it hasn't grown in {deadline_s:.0f} s. Its driver may lack a resizer, or need a new pod"
+    return claim.warning or silence

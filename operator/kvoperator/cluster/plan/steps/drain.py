@@ -34,7 +34,8 @@ def drain(context: Context, ordinal: int, *, reason: Reason, operation: Operatio
     if pod.serving != SERVING:
         return wait(message, reason=reason, operation=operation) if _out_s(context, pod) < DRAIN_S else None
     action = _label(pod, str(ceil(context.now_s)))
-    is_late = context.now_s - operation.started_s >= _LIMIT_S
+    step_started_s = operation.deadline_s - context.spec.progress_deadline_s
+    is_late = context.now_s - step_started_s >= _LIMIT_S
     if is_late or not can_drain(context.observed) or context.is_futile(action):
         return None
     return act(action, message, reason=reason, operation=operation)

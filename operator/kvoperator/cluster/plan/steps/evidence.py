@@ -17,6 +17,7 @@ from kvoperator.model.actions import (
     AddLearner,
     ApplyChild,
     ConsumeAnnotation,
+    CreateJob,
     CreateSnapshot,
     DeleteClaim,
     DeleteObject,
@@ -64,7 +65,13 @@ def _problem(context: Context, action: Action) -> Decision | None:
                 return wait(f"StatefulSet {action.name} can't be deleted: its pods would be deleted with it")
             return None
         case (
-            ApplyChild() | PatchPod() | PatchClaim() | ResizeClaim() | ConsumeAnnotation() | CreateSnapshot()
+            ApplyChild()
+            | PatchPod()
+            | PatchClaim()
+            | ResizeClaim()
+            | ConsumeAnnotation()
+            | CreateJob()
+            | CreateSnapshot()
         ):
             return None  # they remove no pod and no volume
         case AddLearner():

@@ -5,8 +5,11 @@
 
 from kvoperator.cluster.plan.decision import Context, Decision, act
 from kvoperator.cluster.plan.facts.mode import Mode
+from kvoperator.cluster.plan.facts.volume_change import Treatment
 from kvoperator.model.actions import DeleteObject, ResizeClaim
+from kvoperator.model.causes import is_about_fixed_size
 from kvoperator.model.conditions import Reason
+from kvoperator.model.quantity import quantity_text
 
 __all__ = ["is_template_outdated", "replace_template", "resize_volumes"]
 
@@ -19,7 +22,7 @@ def is_template_outdated(context: Context) -> bool:
         return True
     if context.mode is Mode.FOUNDING and workload.storage_class != context.spec.storage_class:
         return True
-    return not context.storage.accepts_template(context.spec, workload)
+    return not context.storage.accepts_template(workload)
 
 
 def replace_template(context: Context) -> Decision | None:
@@ -40,17 +43,18 @@ def replace_template(context: Context) -> Decision | None:
 
 
 def resize_volumes(context: Context) -> Decision | None:
-    wanted = context.spec.storage_bytes
+    spec = context.spec
     for claim in context.own_claims:
-        # Kubernetes accepts a smaller size only while the volume has not grown to it.
-        has_failed = claim.requested_bytes > wanted > claim.capacity_bytes > 0
+        treatment, size_bytes, _ = context.storage.changes[claim.ordinal]
         if (
-            claim.phase == "Bound"
+            treatment is Treatment.GROW
+            and claim.requested_bytes != size_bytes
+            and claim.phase == "Bound"
             and not claim.is_terminating
-            and not claim.resize_refusal
-            and claim.ordinal not in context.storage.outdated
-            and (claim.requested_bytes < wanted or has_failed)
+            and not is_about_fixed_size(claim.resize_refusal)
         ):
-            action = ResizeClaim(name=claim.name, uid=claim.uid, size=context.spec.storage_size)
-            return act(action, f"resizing volume claim {claim.name}", reason=Reason.RESIZING)
+            size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
+            action = ResizeClaim(name=claim.name, uid=claim.uid, size=size)
+            if not context.is_futile(action):
+                return act(action, f"resizing volume claim {claim.name}", reason=Reason.RESIZING)
     return None

@@ -14,11 +14,13 @@ from kvoperator.cluster.plan.modes.serving.repair import discard_volume, faults,
 from kvoperator.cluster.plan.remedies import by_deleting
 from kvoperator.cluster.plan.steps.drain import drain
 from kvoperator.cluster.plan.steps.evidence import foreign_member_problem, why_unused
+from kvoperator.cluster.plan.steps.storage import is_template_outdated
 from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.cluster.plan.steps.workload import scale_to
 from kvoperator.model.actions import AddLearner, DeletePod, PromoteMember, RemoveMember
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import MemberView, ObservedClaim, ObservedPod, hex_id
+from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.spec import Retention
 from kvoperator.model.status import Operation, OperationType, Step
 
@@ -103,6 +105,7 @@ def start_pods_ahead(context: Context) -> Decision | None:
     observed, view, workload = context.observed, context.view, context.observed.workload
     if (
         workload is None
+        or is_template_outdated(context)
         or foreign_member_problem(context)
         or not has_quorum(view.voter_ids, view.healthy_ids)
     ):
@@ -168,16 +171,23 @@ def _with_bad_volume(context: Context, operation: Operation) -> Operation:
 
 
 def _why_unusable(context: Context, claim: ObservedClaim, since_s: float) -> str:
-    pod, workload = context.observed.pod(claim.ordinal), context.observed.workload
+    pod = context.observed.pod(claim.ordinal)
     if why := context.storage.outdated.get(claim.ordinal):
         return why
-    is_stuck = claim.warning and context.volume(claim).content is Content.NOTHING
-    if is_stuck and workload is not None and claim.created_s < workload.created_s:
+    if _awaits_former_volume(context, claim):
         return "it got no volume with the former template"
     fault, operation = fault_of(pod), context.operation
     if fault is None or fault.keeps_volume or (operation and operation.discard_claim_uid):
         return ""
     return fault.why if pod and pod.last_exit and pod.last_exit.finished_s >= since_s else ""
+
+
+def _awaits_former_volume(context: Context, claim: ObservedClaim) -> bool:
+    workload = context.observed.workload
+    if workload is None or context.volume(claim).content is not Content.NOTHING:
+        return False
+    is_too_large = claim.requested_bytes > parse_quantity(workload.claim_size or "0")
+    return claim.created_s < workload.created_s and (bool(claim.warning) or is_too_large)
 
 
 def _skip_back_off(pod: ObservedPod | None, operation: Operation) -> Decision | None:
@@ -292,8 +302,14 @@ def delete_leftover_volumes(context: Context) -> Decision | None:
 
 
 def _is_retained(context: Context, claim: ObservedClaim) -> bool:
-    has_volume = context.volume(claim).content is not Content.NOTHING
-    return has_volume and context.spec.when_scaled is Retention.RETAIN
+    storage, workload = context.storage, context.observed.workload
+    # A spare that has given way must be able to come back.
+    is_of_spare = claim.ordinal == context.spec.replicas and any(n < claim.ordinal for n in storage.outdated)
+    is_recent = workload is not None and claim.created_s >= workload.created_s
+    volume = context.volume(claim)
+    if volume.content is Content.NOTHING or (is_of_spare and (is_recent or volume.is_fresh)):
+        return False
+    return context.spec.when_scaled is Retention.RETAIN
 
 
 def shrink(context: Context) -> Decision | None:

@@ -1,28 +1,110 @@
 """Moving the members to volumes of another class or size, by the steps of scaling and repair.
 
-1. The cluster grows by a spare member, on a volume of the new kind. If there is none, nothing else happens.
-2. Each member with an outdated volume is replaced, while all others are healthy voters. So `spec.replicas`
-   voters have all data when a volume is deleted.
-3. The cluster shrinks to `spec.replicas`.
+1. A volume of the new kind must work before any member is touched. The cluster grows by a spare member on
+   one. If there is no room for a spare, a Job tries such a volume instead.
+2. Each member with an outdated volume is replaced, while all others are healthy voters. So when a volume is
+   deleted, `spec.replicas` voters have all data, or one fewer without a spare.
+3. The spare is removed.
 
-`facts.storage` says which volumes are outdated, and so whether there is a spare.
+`facts.storage` says which volumes are outdated, and whether there is a spare.
 """
 
-from kvoperator.cluster.plan.decision import Context, Decision, wait
+from dataclasses import replace
+
+from kvoperator.cluster.plan.decision import KEEP, Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.faults import Fault
+from kvoperator.cluster.plan.facts.quorum import can_remove
+from kvoperator.cluster.plan.modes.serving import membership
 from kvoperator.cluster.plan.modes.serving.repair import remove_to_replace
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving
+from kvoperator.manifests.metadata import Manifest
+from kvoperator.manifests.trial import trial_job
+from kvoperator.model.actions import CreateJob, DeleteObject, DeletePod
 from kvoperator.model.conditions import Reason
+from kvoperator.model.names import ANNOTATION_APPLIED_HASH
+from kvoperator.model.status import OperationType
+from kvoperator.model.storage import Method
 
-__all__ = ["replace_outdated"]
+__all__ = ["dismiss_spare", "end_trial", "free_node", "replace_outdated", "run_trial"]
+
+
+def free_node(context: Context) -> Decision | None:
+    """Take the node from a spare that was scheduled ahead of an evicted member. This needs no quorum."""
+    observed, count = context.observed, context.spec.replicas
+    spare, claim = observed.pod(count), observed.claim(count)
+    if context.storage.method is None or spare is None or claim is None:
+        return None
+    if not spare.node or spare.is_terminating or spare.is_ready or not context.volume(claim).is_fresh:
+        return None
+    for pod in observed.pods:
+        # The scheduler takes older pods first, so one deletion is enough.
+        if pod.lacks_room and pod.ordinal < count and pod.created_s >= spare.created_s:
+            why = f"{pod.name} may need its node"
+            action = DeletePod(name=spare.name, uid=spare.uid, why=why, has_clients=False)
+            return act(action, f"deleting the spare pod {spare.name}")
+    return None
+
+
+def dismiss_spare(context: Context) -> Decision | None:
+    """Remove an unwanted spare before waiting for a new member, which may need its node or its volume."""
+    view, storage, count = context.view, context.storage, context.spec.replicas
+    if storage.method is None or storage.member_count > count or max(view.by_ordinal, default=0) > count:
+        return None
+    if count in view.voter_ordinals and (
+        storage.method is Method.SPARE
+        or not can_remove(view.by_ordinal[count].id, view.voter_ids, view.healthy_ids)
+    ):
+        return None
+    step = (
+        membership.stop_leftover_pods(context)
+        or membership.delete_leftover_volumes(context)
+        or membership.shrink(context)
+    )
+    begun = context.operation
+    is_repairing = begun is not None and begun.type is OperationType.REPLACE and begun.ordinal < count
+    return replace(step, operation=KEEP) if step and is_repairing else step
+
+
+def _outdated_members(context: Context) -> list[int]:
+    return [ordinal for ordinal in context.storage.outdated if ordinal < context.spec.replicas]
+
+
+def _wanted_trial(context: Context) -> Manifest | None:
+    if context.storage.method is not Method.TRIAL or not _outdated_members(context):
+        return None
+    return trial_job(context.observed, context.spec, context.images, context.storage.size)
+
+
+def end_trial(context: Context) -> Decision | None:
+    """Delete a Job that has passed or is outdated. Its volume goes with its pod."""
+    if (trial := context.observed.trial) is None:
+        return None
+    wanted = _wanted_trial(context)
+    if wanted and wanted["metadata"]["annotations"][ANNOTATION_APPLIED_HASH] == trial.manifest_hash:
+        return None
+    action = DeleteObject(kind="Job", name=trial.name, uid=trial.uid)
+    return act(action, f"deleting Job {trial.name}", reason=Reason.RESIZING)
+
+
+def run_trial(context: Context) -> Decision | None:
+    wanted, trial = _wanted_trial(context), context.observed.trial
+    if wanted is None or context.storage.awaits_rollout:
+        return None
+    name = wanted["metadata"]["name"]
+    message = f"Job {name} tries a volume as in spec.storage, before members are replaced without a spare"
+    if trial is None:
+        return act(CreateJob(manifest=wanted, why=message), message, reason=Reason.RESIZING, operation=None)
+    reason = trial.cause or Reason.RESIZING
+    if context.now_s - trial.created_s >= context.spec.progress_deadline_s and not reason.severity.is_problem:
+        reason = Reason.DEADLINE_EXCEEDED
+    return wait(message + (trial.obstacle and f": {trial.obstacle}"), reason=reason, operation=None)
 
 
 def replace_outdated(context: Context) -> Decision | None:
     """Remove the next member with an outdated volume, the leader last. `grow` continues from there."""
-    view, storage = context.view, context.storage
-    ordinals = [ordinal for ordinal in storage.outdated if ordinal < context.spec.replicas]
-    voters = {ordinal for ordinal, member in view.by_ordinal.items() if not member.is_learner}
-    if not ordinals or not voters.issuperset(range(context.spec.replicas + 1)):
+    view, storage, ordinals = context.view, context.storage, _outdated_members(context)
+    needed = range(context.spec.replicas + (storage.method is not Method.IN_PLACE))
+    if not ordinals or storage.awaits_rollout or not view.voter_ordinals.issuperset(needed):
         return None
 
     def order(ordinal: int) -> tuple[bool, bool, int]:

@@ -1,0 +1,53 @@
+"""The Job that writes to a volume of a new class or size, before any member depends on such a volume."""
+
+from typing import Final
+
+from kvoperator.manifests.agent import agent_labels, agent_pod, agent_resources
+from kvoperator.manifests.images import node_image
+from kvoperator.manifests.metadata import Manifest, owned, stamped, with_common
+from kvoperator.manifests.security import container_security
+from kvoperator.model import names
+from kvoperator.model.observed import Observed
+from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.status import Images
+
+__all__ = ["TRIAL", "trial_job", "trial_labels"]
+
+TRIAL: Final = "trial"
+"""The name of the container and of its volume."""
+
+
+def trial_labels(cluster: str) -> dict[str, str]:
+    """Not the members' labels, so that their anti-affinity admits the pod, and no Service selects it."""
+    return {**agent_labels("volume-trial"), names.LABEL_CLUSTER: cluster}
+
+
+def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -> Manifest:
+    claim: Manifest = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
+    if spec.storage_class is not None:
+        claim["storageClassName"] = spec.storage_class
+    container: Manifest = {
+        "name": TRIAL,
+        "image": node_image(spec.image, images.node),
+        "command": ["touch", "/trial/written"],
+        "resources": agent_resources(spec.resources, cluster.limited_resources),
+        "securityContext": container_security(),
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "volumeMounts": [{"name": TRIAL, "mountPath": "/trial"}],
+    }
+    if spec.image.pull_policy:
+        container["imagePullPolicy"] = spec.image.pull_policy
+    volume = {"name": TRIAL, "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
+    pod = agent_pod(spec, container, [], cluster.account_name or cluster.name)
+    pod |= {"restartPolicy": "OnFailure", "volumes": [volume]}
+    if nodes := (spec.pod.affinity or {}).get("nodeAffinity"):
+        pod["affinity"] = {"nodeAffinity": nodes}
+    name, labels = f"{cluster.name}-volume-trial", trial_labels(cluster.name)
+    job = {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": owned(cluster.name, cluster.namespace, cluster.uid, name=name, labels=labels),
+        # It never gives up: the cause may go away, and only a pod can say what the cause is.
+        "spec": {"backoffLimit": 2**31 - 1, "template": {"metadata": {"labels": labels}, "spec": pod}},
+    }
+    return with_common(stamped(job), spec.common_metadata)

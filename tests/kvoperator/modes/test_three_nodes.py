@@ -1,0 +1,159 @@
+"""The production manifest changes its storage on three nodes, where a spare has no room."""
+
+from collections.abc import Callable
+
+import pytest
+from kvoperator.clients.kube import CLAIMS, DISRUPTION_BUDGETS, JOBS, PODS, STATEFUL_SETS, has_labels
+from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
+from kvtest.operator.cloud import severity
+from kvtest.operator.mistakes import annotate, identities, pod_uids, storage_classes, turns
+from kvtest.operator.site import THREE_ZONES, Site, production_spec
+from kvtest.operator.world import NAME, NAMESPACE
+
+SPEC = production_spec("antiAffinity", "storage", "resources")
+FOUR_NODES = {**THREE_ZONES, "node-4": "a"}
+
+
+async def cluster(zones: dict[str, str] = THREE_ZONES, **spec: object) -> Site:
+    world = Site(1, zones=zones, spec=SPEC | spec)
+    await world.settle()
+    return world
+
+
+def edit(world: Site, **storage: object) -> None:
+    world.change_spec({"storage": SPEC["storage"] | storage})
+
+
+def classes(world: Site) -> list[str | None]:
+    return list(storage_classes(world).values())
+
+
+def wanted_pods(world: Site) -> int:
+    return sum(workload["spec"]["replicas"] for workload in world.kube.all(STATEFUL_SETS, NAMESPACE))
+
+
+def evict(world: Site, name: str) -> None:
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, name))
+
+
+async def run(
+    world: Site, is_done: Callable[[], object] | None = None, *, copies: int = 2, is_calm: bool = True
+) -> None:
+    for _ in range(400):
+        assert world.commit()
+        await turns(world, 1)
+        assert len(world.intact_ids() & {voter.id for voter in world.voters()}) >= copies
+        assert not (is_calm and severity(world).is_problem), world.describe()
+        assert len(world.zones) > 3 or not world.node_of("demo-3"), "the spare has a member's node"
+        if (is_done or world.is_settled)():
+            return
+    raise AssertionError(world.describe())
+
+
+@pytest.mark.parametrize("anti_affinity", ["Required", "Preferred"], ids=["required", "full nodes"])
+async def test_another_class(anti_affinity: str) -> None:
+    world = await cluster(antiAffinity=anti_affinity)
+    world.members_per_node = 1
+    edit(world, storageClassName="fast", retention={"whenScaled": "Retain"})
+    await run(world, lambda: len(classes(world)) == 4)
+    assert classes(world)[3] == "fast", "the spare starts with the new class"
+    await run(world)
+    assert classes(world) == ["fast"] * 3
+    assert not list(world.kube.all(JOBS, NAMESPACE))
+
+
+@pytest.mark.parametrize("size", ["10Gi", "30Gi"])
+async def test_a_size_that_needs_new_volumes(size: str) -> None:
+    world = await cluster()
+    world.allows_growth = False
+    edit(world, size=size)
+    await run(world)
+    assert [claim["status"]["capacity"]["storage"] for claim in world.kube.all(CLAIMS, NAMESPACE)] == [
+        size
+    ] * 3
+
+
+@pytest.mark.parametrize("passes", range(1, 25))
+@pytest.mark.sample(8)
+async def test_an_evicted_member_gets_its_node_back(passes: int) -> None:
+    world = await cluster()
+    edit(world, storageClassName="fast")
+    await turns(world, passes)
+    # The budget allows no eviction while a member is missing.
+    await run(world, lambda: len(world.voters()) == 3)
+    evict(world, "demo-1")
+    for _ in range(5):  # its preStop hook
+        await world.operator_pass()
+    await run(world, is_calm=False)
+    assert classes(world) == ["fast"] * 3
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+async def test_a_spare_gives_back_a_node_that_it_took_while_the_operator_was_away(replicas: int) -> None:
+    world = await cluster(dict(list(THREE_ZONES.items())[:replicas]), replicas=replicas)
+    edit(world, storageClassName="fast")
+    await run(world, lambda: wanted_pods(world) > replicas, copies=1)
+    world.has_operator = False
+    evict(world, "demo-0")
+    await turns(world, 4)
+    assert world.node_of(f"demo-{replicas}")
+    world.has_operator = True
+    await turns(world, 12)
+    assert world.node_of("demo-0")
+
+
+@pytest.mark.parametrize("passes", range(3, 75, 3))
+@pytest.mark.sample(8)
+async def test_a_revert_leaves_one_class(passes: int) -> None:
+    world = await cluster()
+    edit(world, storageClassName="fast")
+    await turns(world, passes)
+    expected = None if None in classes(world) else "fast"
+    edit(world)
+    await run(world)
+    assert classes(world) == [expected] * 3
+
+
+@pytest.mark.parametrize("seconds", [1, 60], ids=["spare", "trial"])
+async def test_a_wrong_class_harms_nothing_and_holds_up_no_rollout(seconds: int) -> None:
+    world = await cluster()
+    world.missing_classes, before, pods = {"fsat"}, identities(world), pod_uids(world)
+    edit(world, storageClassName="fsat")
+    await turns(world, 35, seconds=seconds)
+    assert world.condition("Ready")["reason"] == "StorageClassMissing"
+    assert bool(list(world.kube.all(JOBS, NAMESPACE))) == (seconds == 60)
+    world.change_spec({"resources": {"limits": {"memory": "2Gi"}}})
+    await run(world, lambda: not pods & pod_uids(world), is_calm=False)
+    edit(world)
+    await run(world, is_calm=False)
+    assert identities(world) == before
+    assert not list(world.kube.all(JOBS, NAMESPACE))
+
+
+async def test_a_fourth_node_keeps_three_voters() -> None:
+    world = await cluster(FOUR_NODES)
+    edit(world, storageClassName="fast")
+    await run(world, copies=3)
+    assert classes(world) == ["fast"] * 3
+
+
+async def test_a_spare_that_votes_gives_way_to_a_member_whose_node_is_gone() -> None:
+    world = await cluster(FOUR_NODES)
+    edit(world, storageClassName="fast")
+    await run(world, lambda: len(world.voters()) == 4)
+    world.delete_node(world.node_of("demo-1"))
+    annotate(world, ANNOTATION_REPLACE_MEMBER, "demo-1")
+    await turns(world, 25, seconds=10)
+    await run(world, is_calm=False)
+    assert classes(world) == ["fast"] * 3
+
+
+async def test_the_budget_does_not_count_on_a_member_that_is_being_removed() -> None:
+    world = await cluster()
+    annotate(world, ANNOTATION_REPLACE_MEMBER, "demo-1")
+    await run(world, lambda: len(world.voters()) == 2)
+    budget = world.kube.find(DISRUPTION_BUDGETS, NAMESPACE, NAME)["spec"]
+    counted = sum(
+        has_labels(pod, budget["selector"]["matchLabels"]) for pod in world.kube.all(PODS, NAMESPACE)
+    )
+    assert counted == budget["minAvailable"] == 2
