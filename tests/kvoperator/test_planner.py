@@ -99,6 +99,7 @@ def claim(ordinal: int, **fields: Any) -> ObservedClaim:
         "cluster_uid": UID,
         "home": short_hash([NAMESPACE, NAME]),
         "requested_bytes": 1 << 30,
+        "capacity_bytes": 1 << 30,
         "member_id": member_id(ordinal),
         "cluster_id": CLUSTER_ID,
     }

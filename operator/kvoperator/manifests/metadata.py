@@ -8,7 +8,7 @@ from copy import deepcopy
 from typing import Any, Final
 
 from kvoperator.model.common_metadata import CommonMetadata
-from kvoperator.model.names import ANNOTATION_APPLIED_HASH, API_VERSION, common_labels
+from kvoperator.model.names import ANNOTATION_APPLIED_HASH, API_VERSION, LABEL_CLUSTER, common_labels
 from kvoperator.model.quantity import same_quantity
 
 __all__ = [
@@ -19,6 +19,7 @@ __all__ = [
     "is_owned_by",
     "owned",
     "owner_reference",
+    "owning_cluster",
     "short_hash",
     "stamped",
     "with_common",
@@ -71,6 +72,13 @@ def owned(cluster: str, namespace: str, uid: str, **given: object) -> Manifest:
 
 def is_owned_by(obj: Mapping[str, Any], uid: str) -> bool:
     return any(one.get("uid") == uid for one in obj["metadata"].get("ownerReferences") or ())
+
+
+def owning_cluster(obj: Mapping[str, Any]) -> str | None:
+    """The KVCluster for which the operator has made the object. A restore may have dropped the owner."""
+    metadata = obj["metadata"]
+    owners = (owner for owner in metadata.get("ownerReferences") or () if owner.get("kind") == "KVCluster")
+    return next((owner.get("name") for owner in owners), (metadata.get("labels") or {}).get(LABEL_CLUSTER))
 
 
 def short_hash(value: object) -> str:

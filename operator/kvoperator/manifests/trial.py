@@ -1,5 +1,6 @@
 """The Job that writes to a volume of a new class or size, before any member depends on such a volume."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from kvoperator.manifests.agent import agent_labels, agent_pod, agent_resources
@@ -40,7 +41,7 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
     volume = {"name": TRIAL, "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
     pod = agent_pod(spec, container, [], cluster.account_name or cluster.name)
     pod |= {"restartPolicy": "OnFailure", "volumes": [volume]}
-    if nodes := (spec.pod.affinity or {}).get("nodeAffinity"):
+    if isinstance(spec.pod.affinity, Mapping) and (nodes := spec.pod.affinity.get("nodeAffinity")):
         pod["affinity"] = {"nodeAffinity": nodes}
     name, labels = f"{cluster.name}-volume-trial", trial_labels(cluster.name)
     job = {

@@ -190,6 +190,24 @@ async def test_a_standby_with_blank_disks_copies_its_source_again() -> None:
     await follow_to_outcome(world, remedy)
 
 
+@pytest.mark.parametrize(
+    "mark",
+    [
+        {"ownerReferences": [{"kind": "KVCluster", "name": "other", "uid": "x"}]},
+        {"labels": {"kvcluster.dev/cluster": "other"}},
+    ],
+    ids=["owned", "restored"],
+)
+async def test_nobody_is_advised_to_delete_an_object_of_another_cluster(mark: dict[str, object]) -> None:
+    world = await settled(1)
+    world.kube.remove(SERVICES, world.kube.find(SERVICES, NAMESPACE, "demo"))
+    metadata = {"name": "demo", "namespace": NAMESPACE, **mark}
+    world.kube.put(SERVICES, {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {}})
+    await world.operator_pass()
+    assert "belongs to KVCluster other" in world.condition("Ready")["message"]
+    assert "delete" not in str(world.status())
+
+
 async def test_only_a_person_deletes_an_object_that_has_the_clusters_name() -> None:
     world = await settled(1)
     world.kube.remove(SERVICES, world.kube.find(SERVICES, NAMESPACE, "demo"))

@@ -154,7 +154,8 @@ def plan_certificates(context: Context, stored: Mapping[str, Stored]) -> Proposa
     if taken:
         reason = Reason.SECRET_NAME_TAKEN
         message = (
-            f"the operator needs the name of Secret {taken[0]}, which it did not make. Delete that Secret"
+            f"the operator needs the name of Secret {taken[0]}, which it did not make. "
+            "Rename the cluster or that Secret"
         )
     elif problem:
         reason, message = Reason.OWN_AUTHORITY, problem

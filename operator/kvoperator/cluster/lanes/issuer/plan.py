@@ -74,7 +74,7 @@ def plan_issuer(context: Context, found: Found, *, has_consent: bool) -> Proposa
         for name, one in objects.items():
             if not labels.items() <= (one["metadata"].get("labels") or {}).items():
                 message = f"the operator needs the name of {kind} {name}, which it did not make"
-                return report(Reason.NAME_TAKEN, f"{message}. Delete that {kind}")
+                return report(Reason.NAME_TAKEN, f"{message}. Rename the cluster or that {kind}")
     if changes := list(_corrections(wanted, found)):
         return report(Reason.PENDING, changes[0].description, *changes)
     for name, one in found.certificates.items():

@@ -9,7 +9,7 @@ from kvoperator.cluster.plan.facts.claims import Home, classify
 from kvoperator.cluster.plan.facts.network import is_name_taken, wanted_policy
 from kvoperator.cluster.plan.facts.past import former_id
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch, fresh_start
-from kvoperator.manifests.metadata import is_owned_by
+from kvoperator.manifests.metadata import is_owned_by, owning_cluster
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, PatchClaim
 from kvoperator.model.advice import Advice, Outcome, Remedy
@@ -115,6 +115,9 @@ def refuse_foreign_objects(context: Context) -> Decision | None:
             continue
         if not is_owned_by(live, observed.uid) and not _has_lost_owner(live, observed.name):
             what, name = "Service" if kind.endswith("Service") else kind, live["metadata"]["name"]
+            if (other := owning_cluster(live)) not in (None, observed.name):
+                problem = f"{what} {name} belongs to KVCluster {other}. Give this cluster another name"
+                return wait(problem, reason=Reason.NAME_TAKEN)
             problem = (
                 f"{what} {name} exists, and this KVCluster doesn't own it. Give the cluster another name"
             )
