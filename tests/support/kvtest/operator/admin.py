@@ -3,7 +3,7 @@
 The administrator scales, edits, labels, deletes and recreates every object that the operator made or reads,
 and changes members with etcdctl. The only forbidden act is to destroy more data by hand than the cluster can
 lose. The world checks how the operator reacts, and that its status is true. Each day has its own features
-and nodes, and ends with a disaster.
+and nodes, and ends with a disaster. Odd seeds start from the production manifest on three nodes.
 
 ``python -m kvtest.operator.admin --seeds 1000`` runs 1000 seeds.
 """
@@ -38,8 +38,8 @@ from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.drills import DRILLS
 from kvtest.operator.fake_kube import FakeKube
 from kvtest.operator.follower import FOLLOW, FOLLOWER
-from kvtest.operator.mistakes import the_cluster
-from kvtest.operator.site import THREE_ZONES, Site
+from kvtest.operator.mistakes import grow_claim, the_cluster
+from kvtest.operator.site import THREE_ZONES, Site, production_spec
 from kvtest.operator.tls import change_tls
 from kvtest.operator.world import CRASHING_VERSION, NAME, NAMESPACE, InvariantError, Member, World
 
@@ -179,6 +179,16 @@ class Administrator:
         self.world.kube.update(CLAIMS, claim, lambda one: one["metadata"].pop("annotations", None))
         return f"takes all annotations off {name}"
 
+    def _grow_claim(self) -> str:
+        claim = self._any(CLAIMS)
+        # A real API server allows this only for a StorageClass that exists.
+        if claim is None or type(self.world.kube) is not FakeKube:
+            return ""
+        if claim["status"]["phase"] != "Bound" or not self.world._may_grow(claim["metadata"]["name"]):
+            return ""
+        grow_claim(self.world, claim, "100Gi")
+        return f"grows {claim['metadata']['name']}"
+
     def _delete_claim(self) -> str:
         claim = self._any(CLAIMS)
         if claim is None or not self.world.can_lose(claim):
@@ -203,8 +213,10 @@ class Administrator:
     def _resize(self) -> str:
         """Ask for other volumes. The operator replaces the StatefulSet, and perhaps the volumes too."""
         size = self.random.randint(1, 9)
-        storage = {"size": f"{size}Gi"} | ({"storageClassName": f"class-{size}"} if size % 4 == 0 else {})
-        self.world.kube.update(CLUSTERS, self._cluster(), lambda one: one["spec"]["storage"].update(storage))
+        name = self.random.choice(["fast", "fixed", "static", "throttled", None])
+        edit = self.random.choice([{"size": f"{size}Gi"}, {"size": f"{size}0Gi"}, {"storageClassName": name}])
+        storage = {key: value for key, value in (self._cluster()["spec"]["storage"] | edit).items() if value}
+        self.world.kube.update(CLUSTERS, self._cluster(), lambda live: live["spec"].update(storage=storage))
         return f"sets storage to {storage}"
 
     def _change_version(self) -> str:
@@ -449,6 +461,7 @@ ACTS: Final[Mapping[str, Callable[[Administrator], str]]] = {
     "delete a pod": Administrator._delete_pod,
     "edit a pod": Administrator._edit_pod,
     "edit a claim": Administrator._edit_claim,
+    "grow a claim": Administrator._grow_claim,
     "delete a claim": Administrator._delete_claim,
     "edit a Service": Administrator._edit_service,
     "resize the volumes": Administrator._resize,
@@ -483,7 +496,11 @@ async def spend_day(seed: int, steps: int = 300) -> None:
     """
     choices = random.Random(f"features {seed}")
     spec = {name: deepcopy(one) for name, one in _FEATURES.items() if choices.random() < 0.4}
-    world = Site(seed, zones=choices.choice(_ZONES), spec=spec)
+    zones = choices.choice(_ZONES)
+    if seed % 2:
+        spec, zones = production_spec(), THREE_ZONES
+        spec["backup"] |= deepcopy(BACKUP)  # the simulated bucket, and a fixed time for snapshots
+    world = Site(seed, zones=zones, spec=spec)
     if "auth" in spec:
         add_user(world, passwordGracePeriodSeconds=20)
     try:
@@ -550,6 +567,8 @@ async def recover(administrator: Administrator) -> None:
         world.change_spec({"hibernated": False})
     if administrator._cluster()["spec"].get("version") == CRASHING_VERSION:
         world.change_spec({"version": "2"})
+    if (spec := administrator._cluster()["spec"]).get("antiAffinity") == "Required" and spec["replicas"] > 3:
+        world.set_replicas(3)  # there are no more nodes
     for passes in _PATIENCE:
         if "the old and the new way" in world.condition("Ready").get("message", ""):
             world.now_s += 180  # a change of TLS gives clients this long

@@ -33,6 +33,7 @@ from kvtest.operator.archiver import BACKUP
 from kvtest.operator.copies import become_copy
 from kvtest.operator.follower import FOLLOW, SOURCE_LOGIN
 from kvtest.operator.mistakes import annotate, storage_classes, the_cluster
+from kvtest.operator.site import Site
 from kvtest.operator.tls import own_secrets, run_cert_manager
 from kvtest.operator.world import (
     CRASHING_VERSION,
@@ -59,6 +60,7 @@ __all__ = [
 MAX_PASSES: Final = 400
 SNAPSHOT: Final = "daily"
 _MANAGED_TLS: Final = {"tls": {"managed": True}}
+_REQUIRED: Final = {"antiAffinity": "Required"}
 _SLOW: Final = {"storage": {"size": "1Gi", "storageClassName": "slow"}}
 _FAST: Final = {"storage": {"size": "1Gi", "storageClassName": "fast"}}
 
@@ -223,6 +225,10 @@ class FailpointWorld(World):
         )
 
 
+class _OnThreeNodes(FailpointWorld, Site):
+    """For the operations that depend on the scheduler."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
     name: str
@@ -275,7 +281,7 @@ async def _start(operation: Operation) -> FailpointWorld:
     """The world before the operation. It is built once for each size and spec, and then copied."""
     key = (operation.replicas_before, json.dumps(operation.spec))
     if key not in _starts:
-        world = FailpointWorld(
+        world = (_OnThreeNodes if "antiAffinity" in operation.spec else FailpointWorld)(
             replicas=operation.replicas_before or operation.replicas, spec=dict(operation.spec)
         )
         if operation.replicas_before == 0:
@@ -706,6 +712,14 @@ OPERATIONS: Final = (
         spec=_SLOW,
         run=_take_back_class,
     ),
+    Operation(
+        name="new storage class, three nodes, taken back",
+        begin=_changed(_FAST),
+        replicas=3,
+        spec=_SLOW | _REQUIRED,
+        run=_take_back_class,
+    ),
+    Operation(name="new storage class, three nodes", begin=_changed(_FAST), replicas=3, spec=_REQUIRED),
     Operation(
         name="upgrade after a snapshot",
         begin=_changed({"version": "2", "upgrade": {"snapshotTarget": {"pvc": {"claimName": "backups"}}}}),
