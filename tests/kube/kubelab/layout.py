@@ -23,7 +23,8 @@ NODES = STATE / "nodes"
 VOLUMES = STATE / "volumes"
 ADMIN_KUBECONFIG = STATE / "admin.kubeconfig"
 
-KUBERNETES_VERSION = "1.34.3"
+KUBERNETES_VERSION = os.environ.get("KUBE_VERSION", "1.34.3")
+"""By default, the newest that conda-forge has. Use another ``KUBE_DIR`` to keep both."""
 CONDA_PACKAGES = (
     *(f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ("server", "node", "client")),
     "kubernetes-helm=3.19.0",

@@ -25,7 +25,7 @@ def make_network(nodes: list[str]) -> None:
     for netns in (control, *nodes):
         for setting in FORWARDING:
             # The bridge setting exists only if the kernel's bridge filter is loaded. Without the filter,
-            # bridged packets skip the rules, but Services still work through the node's own route.
+            # bridged packets skip the rules, so kube-proxy masquerades all connections to Services.
             succeeds("ip", "netns", "exec", netns, "sysctl", "-qw", setting)
 
 
