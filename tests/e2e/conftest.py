@@ -9,7 +9,7 @@ operator, a node or the API server must be marked ``alone``.
 
 import os
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import pytest
@@ -18,12 +18,13 @@ from kvtest.e2e.diagnostics import describe
 from kvtest.e2e.faults import Faults
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually
 from kvtest.e2e.pods import restricted_pod
-from kvtest.e2e.release import Release
+from kvtest.e2e.release import Release, build_image
 from kvtest.e2e.s3 import running_s3
 from kvtest.e2e.sharing import Sharing
 from kvtest.e2e.store import Store
 from kvtest.e2e.timeline import Step, Timeline
 from kvtest.e2e.writer import Writer, start_writer
+from kvtest.released.checkouts import RELEASES, unpack
 from xdist.workermanage import WorkerController
 
 OPERATOR = Kubernetes(namespace="kvcluster-system")
@@ -163,6 +164,19 @@ def release(environment: Environment, timeline: Timeline, pytestconfig: pytest.C
     WORKLOAD.kubectl("delete", "namespace", WORKLOAD.namespace, "--ignore-not-found", timeout_s=200)
     _create_namespace(WORKLOAD.namespace)
     return release
+
+
+@pytest.fixture
+def released(release: Release, environment: Environment, tmp_path: Path) -> Iterator[Release]:
+    """The last release, to install in place of the present operator."""
+    if environment.lab is None:
+        pytest.skip("only the lab can build the released images")
+    source = unpack(RELEASES[-1], tmp_path)
+    node, operator = (build_image(environment.lab, source, target) for target in ("node", "operator"))
+    release.remove()
+    yield replace(release, node_image=node, operator_image=operator, chart=source / "charts/kvcluster")
+    release.remove()
+    release.install()
 
 
 @pytest.fixture(scope="session")

@@ -1,18 +1,13 @@
 """The manifest for production, with its guide's commands. Only the bucket is another."""
 
-import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
-from kvtest.documents import ROOT
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import Kubernetes, eventually, run
+from kvtest.e2e.kubernetes import Kubernetes, eventually
 from kvtest.e2e.pods import restricted_pod
-from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY
-from kvtest.helm import guide_blocks
-from kvtools.stores import Key
+from kvtest.e2e.production import install_production
 
 STEP_S = 300
 
@@ -28,20 +23,8 @@ def prod(workload: Kubernetes) -> Iterator[Cluster]:
 def test_the_manifest_serves_its_application_and_is_backed_up(
     prod: Cluster, workload: Kubernetes, bucket, environment, timeline, tmp_path: Path
 ):
-    cluster, user = yaml.safe_load_all((ROOT / "docs/examples/production.yaml").read_text())
-    place = {name: bucket[name] for name in ("bucket", "endpoint", "region", "addressingStyle")}
-    cluster["spec"]["backup"]["target"]["s3"] |= place
-    (tmp_path / "production.yaml").write_text(yaml.safe_dump_all([cluster, user]))
-    (tmp_path / "backup.key").write_text(Key.generate().text)
-    script = (
-        "".join(guide_blocks("production.md", "sh"))
-        .replace("age-keygen -o backup.key", f"cd {shlex.quote(str(tmp_path))}")
-        .replace("_ID=...", f"_ID={ACCESS_KEY}")
-        .replace("_KEY=...", f"_KEY={SECRET_KEY}")
-        .replace("kubectl ", f"kubectl -n {workload.namespace} ")
-    )
     with timeline.step("production.yaml: Ready and backed up"):
-        run(("bash", "-ec", script), timeout_s=STEP_S)
+        install_production(workload, bucket, tmp_path)
 
     command = ["kvctl", f"--dial-timeout={STEP_S}s", "put", "/orders/1", "paid"]
     pod = restricted_pod("orders", image=environment.node_image, command=command, node=None)

@@ -61,6 +61,7 @@ def writing(cluster: Cluster, replicas: int, environment, timeline: Timeline, wh
             f"{progress.failures - failures} failed of {progress.acknowledged} writes, "
             f"longest pause {progress.longest_pause_s:.1f} s"
         )
+    assert progress.failures == failures, progress
     writer.assert_writes()
     writer.assert_nothing_lost()
 

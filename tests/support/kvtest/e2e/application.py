@@ -21,7 +21,8 @@ class Application:
     kubernetes: Kubernetes
     image: str
     endpoint: str = ""
-    """Without one, it uses the Secret of the KVUser shop."""
+    """Without one, it uses the Secret of the KVUser ``user``."""
+    user: str = "shop"
 
     def start(self) -> None:
         self.stop()
@@ -35,7 +36,9 @@ class Application:
             }
         else:
             container["volumeMounts"] = [{"name": "kv", "mountPath": "/etc/kvcluster/client"}]
-            pod["spec"]["volumes"] = [{"name": "kv", "secret": {"secretName": "shop"}}]
+            pod["spec"]["volumes"] = [{"name": "kv", "secret": {"secretName": self.user}}]
+            container["env"] = [{"name": "APPLICATION", "value": self.user}]
+            pod["metadata"]["labels"] = {"app": self.user}
         self.kubernetes.apply(pod)
         eventually("the application has written", lambda: self._progress().get("written"), 180)
 

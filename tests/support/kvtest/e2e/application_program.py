@@ -6,6 +6,7 @@ client from the mounted Secret, with a watch and a lease.
 
 import asyncio
 import json
+import os
 import sys
 import time
 
@@ -15,7 +16,7 @@ from kvclient.aio import Client
 from kvclient.methods import PUT
 from kvnode.pb.rpc_pb2 import PutRequest
 
-PREFIX = f"/shop/{time.time_ns()}/"
+PREFIX = f"/{os.environ.get('APPLICATION', 'shop')}/{time.time_ns()}/"
 progress = {
     "prefix": PREFIX,
     "written": 0,

@@ -17,7 +17,8 @@ SECOND = "kvcluster-second"
 def build_image(lab: str, source: Path, target: str) -> str:
     """Build an image of an unpacked release, outside the lab's network. Return its name."""
     image = f"localhost/kvcluster-{target}:{source.name}"
-    build = (lab, "image", str(source), image, "--target", target, "--build-arg", "MYPYC_OPT_LEVEL=0")
+    compiler = "CC=none" if os.environ.get("KVNODE_PURE") else "MYPYC_OPT_LEVEL=0"
+    build = (lab, "image", str(source), image, "--target", target, "--build-arg", compiler)
     run(("nsenter", "--target", os.environ["E2E_RUNNER_PID"], "--net", "--mount", *build), timeout_s=1800)
     return image
 
@@ -53,6 +54,17 @@ class Release:
 
     def uninstall(self) -> None:
         self._helm("uninstall", NAME, "--ignore-not-found", "--wait")
+
+    def remove(self) -> None:
+        """Uninstall, and delete the Lease too: it tells an upgraded installation from a new one."""
+        self.uninstall()
+        eventually("no operator runs", lambda: not self.kubernetes.list("pods", OPERATOR_SELECTOR), 120)
+        self.kubernetes.kubectl("delete", "lease", LEASE, "--ignore-not-found")
+
+    def upgrade(self, *settings: str) -> None:
+        former = self.holder()
+        self.install(*settings)
+        eventually("a new operator leads", lambda: self.is_led() and self.holder() != former, 120)
 
     def operators(self) -> list[str]:
         """Return the names of the operator pods, except those that are being deleted."""
