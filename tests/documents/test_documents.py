@@ -39,6 +39,9 @@ ON_KUBERNETES = (
     # production.md, which tests/e2e/test_production.py runs
     "age-keygen -o backup.key",
     "kubectl apply -f production.yaml",
+    "kubectl kv restore drill -c prod",  # in tests/e2e/test_year.py
+    # network.md; the lab enforces no policies
+    "kubectl run outsider --rm -i --restart=Never --image=busybox -- \\",
     # the blocks of backup.md and restore.md that tests/e2e/test_backups.py runs
     "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",
     "kubectl annotate kvcluster demo --overwrite kvcluster.dev/backup-now=before-upgrade",

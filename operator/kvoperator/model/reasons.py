@@ -39,7 +39,7 @@ _MOVE: Final = "Make room elsewhere, and replace the member that the message nam
 _RETRY: Final = "Correct spec.version, or try again: kubectl kv retry-upgrade NAME -n NAMESPACE"
 _ARCHIVE: Final = "Restore that archive in place, or add it to spec.backup.ignoredArchives."
 _MEMORY: Final = "Raise the memory limit in spec.resources, or delete keys, revoke leases and compact."
-_RENAME: Final = "Delete that object, or choose another name."
+_RENAME: Final = "Choose another name. Delete that object only if no other cluster or program uses it."
 _CONSENT: Final = "Give the consent that the message names."
 
 
@@ -135,8 +135,8 @@ class Reason(StrEnum):
     # Volumes
     BOUND = "Bound", _FINE, "All volumes exist and have the right size."
     OTHER_STORAGE_CLASS = ("OtherStorageClass", _FINE,
-        "A volume has another class than the spec, because it was adopted or a policy chose it.",
-        "To replace it, remove spec.storage.storageClassName, and set it again.")
+        "A volume has another class than the spec or the other volumes.",
+        "To replace it, set spec.storage.storageClassName. If it is set, remove it first.")
     RESIZING = "Resizing", _BUSY, "The volumes are growing, or are being replaced."
     TERMINATING = ("Terminating", _BUSY, "A volume claim is being deleted.",
         "If it has the last copy of the data, set the reclaim policy of its PersistentVolume to Retain.")

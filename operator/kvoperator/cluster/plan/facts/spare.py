@@ -6,7 +6,7 @@ from typing import Final
 
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.model.causes import is_about_quota
-from kvoperator.model.observed import Observed, ObservedPod
+from kvoperator.model.observed import Observed, ObservedPod, ObservedWorkload
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import OperationType
 
@@ -54,6 +54,11 @@ def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, n
         member = view.by_ordinal.get(spec.replicas)
         is_late = now_s - pod.created_s >= spec.progress_deadline_s and not (member and member.has_started)
         return pod.lacks_room or is_late
+    return _is_pod_blocked(spec, observed, workload)
+
+
+def _is_pod_blocked(spec: ClusterSpec, observed: Observed, workload: ObservedWorkload) -> bool:
+    """Whether a ResourceQuota or a retained volume keeps the spare's pod from being made."""
     if workload.replicas > spec.replicas:
         return is_about_quota(workload.warning)
     claim = observed.claim(spec.replicas)
