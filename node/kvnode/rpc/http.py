@@ -187,7 +187,7 @@ class HttpServer:
 
     async def serve_client(self, exchange: Exchange) -> None:
         """Serve a client: check its host name and origin, then answer, with the gateway if necessary."""
-        path, question, query = exchange.target.partition("?")
+        path, question, query = _target(exchange).partition("?")
         path = unquote(path)
         if path.startswith(_BETA):
             path = _API + path[len(_BETA) :]
@@ -218,7 +218,7 @@ class HttpServer:
             _send(exchange, _not_found())
 
     async def _serve(self, exchange: Exchange) -> None:
-        _send(exchange, await self._answer(exchange.method, exchange.target))
+        _send(exchange, await self._answer(exchange.method, _target(exchange)))
 
     async def _answer(self, method: str, target: str) -> _Answer:
         try:
@@ -283,6 +283,12 @@ class HttpServer:
             logger.warning("probe failed", extra={"path": path, "checks": lines})
             return _Answer(503, (lines + "\n").encode())
         return _Answer(200, ((lines if "verbose" in query else "") + "ok\n").encode())
+
+
+def _target(exchange: Exchange) -> str:
+    """Allow for endpoints that end with a slash.  A probe might take a redirect for good health."""
+    target = exchange.target
+    return "/" + target.lstrip("/") if target.startswith("//") else target
 
 
 def _clean(path: str) -> str:

@@ -432,6 +432,11 @@ async def test_paths_that_are_not_clean_are_redirected(site: Site, target: str, 
     assert (answer.status, answer.headers["location"]) == (307, location)
 
 
+@pytest.mark.parametrize(("path", "status"), [("/v3/kv/range", 200), ("/metrics", 200), ("/health", 405)])
+async def test_an_endpoint_may_end_with_a_slash(site: Site, path: str, status: int) -> None:
+    assert (await site.post("/" + path, {"key": "YQ=="})).status == status
+
+
 # Streams.
 
 
