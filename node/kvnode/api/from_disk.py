@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, closing
 from typing import Final
 
+from kvnode.api.answer_line import SMALL_BYTES
 from kvnode.api.errors import after_write
 from kvnode.api.gate import Gate
 from kvnode.api.port import RpcError, StreamCall, UnaryCall, sender_in_parts
@@ -14,11 +15,13 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.stored import Records, StoredEvents, StoredPairs
 from kvnode.pb.rpc_pb2 import WatchResponse
+from kvnode.server.memory_limit import MemoryBusyError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode
+from kvnode.storage.engine import Engine
 from kvnode.storage.errors import StorageClosedError
 
-__all__ = ["FRAGMENT", "FromDisk", "Part", "counted", "measured"]
+__all__ = ["FRAGMENT", "FromDisk", "KeptRecords", "Part", "counted", "measured"]
 
 Part = bytes | StoredPairs | StoredEvents
 
@@ -35,6 +38,32 @@ MAX_MESSAGE_BYTES: Final = 2**32 - 1
 #: Some transports can't send a watch response in parts.  It then takes this many times its size in memory,
 #: mostly for the conversion to JSON.
 WHOLE_COPIES: Final = 8
+#: Such a response waits while other answers use its memory, and asks again after this time.
+ROOM_POLL_S: Final = 0.05
+#: The records of queued events are kept this long.  A client that is slower must not keep disk space in use.
+QUEUED_S = 60
+
+
+class KeptRecords:
+    """Keeps a compaction from overtaking events that wait in a stream's queue."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._records: Records | None = Records(engine)
+        self._timer = asyncio.get_running_loop().call_later(QUEUED_S, self.close)
+
+    def take(self, engine: Engine) -> Records:
+        """Return the kept records, or else those that the current engine still has."""
+        records = None
+        if self._records is not None and self._records.engine is engine:
+            records, self._records = self._records, None
+        self.close()
+        return records or Records(engine)
+
+    def close(self) -> None:
+        self._timer.cancel()
+        if self._records is not None:
+            self._records.close()
+            self._records = None
 
 
 class FromDisk:
@@ -82,7 +111,8 @@ class FromDisk:
             async with _reading() as timer:
                 head, *parts = await this_scheduler().run(steps, Priority.CLIENT)
                 assert isinstance(head, bytes)
-                await self._line.wait(call)
+                if len(head) + sum(map(len, parts)) > SMALL_BYTES:
+                    await self._line.wait(call)
                 async with aclosing(self._pieces(parts, records, timer, PIECE_BYTES)) as pieces:
                     if not await self._send_in_parts(call, head, parts, pieces):
                         call.reply(head, await self._whole(parts, pieces, 1, "ask for fewer keys at a time"))
@@ -93,7 +123,7 @@ class FromDisk:
             call.fail(refusal.code, refusal.message)
 
     async def write_events(
-        self, call: StreamCall, head: bytes, versions: EventList, fragment_bytes: int
+        self, call: StreamCall, head: bytes, versions: EventList, fragment_bytes: int, kept: KeptRecords
     ) -> None:
         """Send events as one response, or as fragments of ``fragment_bytes`` unless that is 0.
 
@@ -101,7 +131,7 @@ class FromDisk:
             KvError: The stream must end, perhaps in the middle of a message.
         """
         events = StoredEvents(versions)
-        with closing(self.records()) as records:
+        with closing(kept.take(self._member.applier.engine)) as records:
             async with (
                 _reading() as timer,
                 aclosing(self._pieces([events], records, timer, fragment_bytes or PIECE_BYTES)) as pieces,
@@ -111,7 +141,9 @@ class FromDisk:
                     return
                 await this_scheduler().run(measured([events], records), Priority.CLIENT)
                 if not await self._send_in_parts(call, head, [events], pieces):
-                    whole = await self._whole([events], pieces, WHOLE_COPIES, "watch with fragment=true")
+                    whole = await self._whole(
+                        [events], pieces, WHOLE_COPIES, "watch with fragment=true", may_wait=True
+                    )
                     await call.write(head, await asyncio.to_thread(b"".join, whole))
 
     async def _send_in_parts(
@@ -127,11 +159,21 @@ class FromDisk:
         return send is not None
 
     async def _whole(
-        self, parts: list[Part], pieces: AsyncIterator[bytes], copies: int, advice: str
+        self,
+        parts: list[Part],
+        pieces: AsyncIterator[bytes],
+        copies: int,
+        advice: str,
+        *,
+        may_wait: bool = False,
     ) -> list[bytes]:
         """Read all pieces if the budget has room.  The transport charges them from then on."""
         answers, size_bytes = self._member.memory.answers, copies * sum(map(len, parts))
-        answers.take(size_bytes, advice)
+        while not answers.try_take(size_bytes):
+            shortage = answers.shortage(size_bytes, advice)
+            if not (may_wait and isinstance(shortage, MemoryBusyError)):
+                raise shortage
+            await asyncio.sleep(ROOM_POLL_S)
         try:
             return [piece async for piece in pieces]
         finally:

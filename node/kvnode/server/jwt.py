@@ -98,8 +98,8 @@ class JwtTokens:
         except (jwt.PyJWTError, ValueError, TypeError) as error:
             raise _unusable(str(error)) from error
 
-    def memory_bytes(self) -> int:
-        return 0
+    def has_room(self, user: str, share_bytes: int) -> bool:
+        return True
 
     def new_prefix(self) -> str:
         return ""

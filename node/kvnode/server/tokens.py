@@ -27,8 +27,8 @@ _TOKEN_BYTES: Final = 400
 class Tokens(Protocol):
     """The tokens of one member."""
 
-    def memory_bytes(self) -> int:
-        """Return the memory of the tokens that must be kept until they expire."""
+    def has_room(self, user: str, share_bytes: int) -> bool:
+        """Whether a user's tokens take little memory.  One user gets ``share_bytes``, all twice that."""
         ...
 
     def new_prefix(self) -> str:
@@ -85,13 +85,15 @@ class SimpleTokens:
         self._now_s = now_s
         #: Token to user, password ID and expiry, least recently used first.
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
+        #: How many of them each user has.
+        self._counts: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._tokens)
 
-    def memory_bytes(self) -> int:
+    def has_room(self, user: str, share_bytes: int) -> bool:
         self._drop_expired()
-        return len(self._tokens) * _TOKEN_BYTES
+        return (len(self._tokens) + self._counts.get(user, 0)) * _TOKEN_BYTES < 2 * share_bytes
 
     def new_prefix(self) -> str:
         return "".join(secrets.choice(_LETTERS) for _ in range(_PREFIX_LETTERS))
@@ -106,7 +108,7 @@ class SimpleTokens:
         user, password_id, expires_s = found
         now_s = self._now_s()
         if expires_s <= now_s:
-            del self._tokens[token]
+            self._drop(token)
             return None
         self._tokens[token] = (user, password_id, now_s + self._ttl_s)
         self._tokens.move_to_end(token)
@@ -127,15 +129,22 @@ class SimpleTokens:
             match event:
                 case TokenAssigned(user, token, password_id):
                     self._drop_expired()
+                    self._counts[user] = self._counts.get(user, 0) + 1
                     self._tokens[token] = (user, password_id, self._now_s() + self._ttl_s)
                 case UserInvalidated(user):
                     for token in [token for token, (owner, _, _) in self._tokens.items() if owner == user]:
-                        del self._tokens[token]
+                        self._drop(token)
                 case AuthDisabled():
-                    self._tokens.clear()
+                    self.clear()
 
     def clear(self) -> None:
         self._tokens.clear()
+        self._counts.clear()
+
+    def _drop(self, token: str) -> None:
+        user = self._tokens.pop(token)[0]
+        if count := self._counts.pop(user) - 1:
+            self._counts[user] = count
 
     def _drop_expired(self) -> None:
         now_s = self._now_s()
@@ -143,7 +152,7 @@ class SimpleTokens:
             token, (_, _, expires_s) = next(iter(self._tokens.items()))
             if expires_s > now_s:
                 return
-            del self._tokens[token]
+            self._drop(token)
 
 
 def make_tokens(config: NodeConfig, now_s: Callable[[], float]) -> Tokens:

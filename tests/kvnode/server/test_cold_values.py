@@ -149,6 +149,27 @@ async def test_a_watched_deletion_delays_only_its_watcher(served, cache):
     assert cache.prefetches <= 8
 
 
+async def test_no_compaction_overtakes_queued_events(served, cache, monkeypatch):
+    monkeypatch.setattr("kvnode.mvcc.watch._NOTIFY_PREFETCHES", 0)
+    stream = await watch(served, prev_kv=True)
+    cache.is_fast.clear()
+    for digit in range(4):
+        revision = await served.delete(b"k%d" % digit, b"k%d" % (digit + 1))
+    await served.client.kv("KV/Compact", pb.CompactionRequest(revision=revision, physical=True))
+    cache.is_fast.set()
+    assert [event.prev_kv.value for event in await events_of(stream, len(KEYS))] == list(map(value_of, KEYS))
+
+
+async def test_events_that_must_be_sent_whole_wait_for_memory(served, cache, monkeypatch):
+    monkeypatch.setattr("kvnode.api.from_disk.sender_in_parts", lambda _: None)
+    stream, answers = await watch(served, prev_kv=True), served.member.memory.answers
+    answers.add(others_bytes := answers.limit_bytes)
+    await served.delete(**ALL)
+    await until(lambda: answers.refusals)
+    answers.add(-others_bytes)
+    assert [event.prev_kv.value for event in await events_of(stream, len(KEYS))] == list(map(value_of, KEYS))
+
+
 async def test_watched_updates(served, cache):
     stream = await watch(served, prev_kv=True)
     await asyncio.gather(*(served.put(key, b"new") for key in KEYS[:50]))

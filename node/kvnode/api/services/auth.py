@@ -141,8 +141,8 @@ class AuthService:
         user, auth_revision = auth.user(name), auth.revision
         if user is not None and user.has_no_password:
             raise NoPasswordUserError
-        # Each login leaves a token on every member.  Once there are many, bcrypt's pace limits their number.
-        may_share = self._member.tokens.memory_bytes() < self._member.memory.ceilings.table
+        # Each login leaves a token on every member.  Once a user has many, bcrypt's pace limits their number.
+        may_share = self._member.tokens.has_room(name, self._member.memory.ceilings.table)
         password_hash = None if user is None else user.password_hash
         is_right = await self._passwords.matches(name, password, password_hash, host, may_share=may_share)
         if user is None or not is_right:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from kvnode.api.catch_up import CatchUp
-from kvnode.api.from_disk import FRAGMENT, FromDisk
+from kvnode.api.from_disk import FRAGMENT, FromDisk, KeptRecords
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import EVENT_US, READ_BYTES_PER_US, REQUEST_US
 from kvnode.api.load.flow import USER
@@ -146,14 +146,20 @@ class _Watch:
 class _Response:
     """A response in a stream's queue: ``payload``, and then ``shared`` or the events in ``versions``."""
 
-    __slots__ = ("fragment_bytes", "payload", "shared", "size_bytes", "versions")
+    __slots__ = ("fragment_bytes", "kept", "payload", "shared", "size_bytes", "versions")
 
     def __init__(
-        self, payload: bytes, shared: bytes, versions: EventList | None = None, fragment_bytes: int = 0
+        self,
+        payload: bytes,
+        shared: bytes,
+        versions: EventList | None = None,
+        fragment_bytes: int = 0,
+        kept: KeptRecords | None = None,
     ) -> None:
         self.payload = payload
         self.shared = shared
         self.versions = versions
+        self.kept = kept
         #: Limit for the fragments of ``versions``; 0 if the watch doesn't allow fragments.
         self.fragment_bytes = fragment_bytes
         self.size_bytes = len(payload) + (len(shared) if versions is None else versions.memory_bytes)
@@ -237,7 +243,8 @@ class _WatchStream:
                 batch = batch.left_on_disk()
             if batch.versions is not None:
                 fragment_bytes = self._fragment_bytes if watch.allows_fragments else 0
-                self._enqueue(_Response(head, b"", batch.versions, fragment_bytes))
+                kept = KeptRecords(self._member.applier.engine)
+                self._enqueue(_Response(head, b"", batch.versions, fragment_bytes, kept))
                 return True
             if not watch.allows_fragments or size_bytes <= self._fragment_bytes or count == 1:
                 self._send(head, batch.encoded)
@@ -308,13 +315,13 @@ class _WatchStream:
         response = self._queue.popleft()
         self._queued_bytes -= response.size_bytes
         held = self._member.hub.held
-        if response.versions is None:
+        if response.versions is None or response.kept is None:
             held.release(response.events)  # the transport charges it from now on
             await self._call.write(response.payload, response.shared)
             return
         try:
             await self._from_disk.write_events(
-                self._call, response.payload, response.versions, response.fragment_bytes
+                self._call, response.payload, response.versions, response.fragment_bytes, response.kept
             )
         finally:
             held.release(response.events)
@@ -334,7 +341,10 @@ class _WatchStream:
 
     def drop_queued(self) -> None:
         while self._queue:
-            self._member.hub.held.release(self._queue.pop().events)
+            response = self._queue.pop()
+            self._member.hub.held.release(response.events)
+            if response.kept is not None:
+                response.kept.close()
         self._queued_bytes = 0
 
     # Requests.
