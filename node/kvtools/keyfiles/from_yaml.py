@@ -37,7 +37,6 @@ def read_yaml(
     nulls: Nulls | None,
     on_name: Callable[[bytes], object],
     read_records: Callable[[Iterator[str]], Iterator[Entry]],
-    warn: Callable[[str], object],
 ) -> Iterator[Entry]:
     """``read_records`` gets a list of records as JSON, so that both formats have the same rules."""
     events, has_mapping = yaml_events(_complete(pieces)), False
@@ -46,7 +45,7 @@ def read_yaml(
             continue
         if has_mapping:
             raise BadFileError(_line(event), "a second document begins. Remove the --- before it")
-        has_mapping, composer = True, _Composer(events)
+        has_mapping, composer = True, _Composer(events, knows_null=nulls is not None)
         if isinstance(event, yaml.SequenceStartEvent):
             yield from read_records(composer.records_as_json())
             continue
@@ -57,11 +56,6 @@ def read_yaml(
                 raise BadFileError(line, "<< is supported only inside a nested mapping")
             on_name(key)
             yield from _entries(key, line, node, nulls)
-        if nulls and composer.null_line:
-            warn(
-                f"line {composer.null_line}: null and ~ are stored as text in YAML."
-                " For --nulls to apply, leave the value out. If you mean the text, quote it"
-            )
     if not has_mapping:
         raise BadFileError(1, "the file has only comments. For no keys, write {}")
 
@@ -81,11 +75,9 @@ def _complete(pieces: Iterator[str]) -> Iterator[str]:
 class _Composer:
     """Builds one outermost value at a time, so that a flat file may have any size."""
 
-    def __init__(self, events: Iterator[Any]) -> None:
-        #: Outside a list of records, the word null is text like any other.
-        self._knows_null = False
-        #: The first line that has it as a value.
-        self.null_line = 0
+    def __init__(self, events: Iterator[Any], *, knows_null: bool) -> None:
+        #: Without --nulls, and outside a list of records, the word null is text like any other.
+        self._knows_null = knows_null
         self._events = events
         #: Each node with the number of nodes in it.
         self._anchors: dict[str, tuple[Node, int]] = {}
@@ -134,7 +126,7 @@ class _Composer:
             while not isinstance(item := next(self._events), yaml.SequenceEndEvent):
                 node.append((_line(item), self._node(item, depth + 1)))
         elif _is_null(event) and not is_name:
-            node, self.null_line = None if self._knows_null else event.value.encode(), self.null_line or line
+            node = None if self._knows_null else event.value.encode()
         elif not _is_nothing(event):
             node = (from_base64 if event.tag == _TAG + "binary" else from_string)(event.value, line)
         if event.anchor:

@@ -66,7 +66,7 @@ def read_entries(
     )
     is_json = file_format == "json" or (file_format is None and start.lstrip()[0] in "{[")
     try:
-        yield from from_json(pieces) if is_json else read_yaml(pieces, nulls, on_name, from_json, warn)
+        yield from from_json(pieces) if is_json else read_yaml(pieces, nulls, on_name, from_json)
     except BadFileError as error:
         first = re.search(r"(?m)^[ \t]*([^#;\s].{0,200})", start)
         for name, pattern in _OTHER_FORMATS.items():

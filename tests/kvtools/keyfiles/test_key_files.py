@@ -223,11 +223,10 @@ def test_a_nested_export_gives_the_same_keys(values: dict[bytes, bytes]) -> None
         assert {joined(prefix, key) if prefix else key: value for key, _, value in entries} == pairs
 
 
-def test_a_null_in_yaml_stays_text_with_a_warning() -> None:
-    warnings = []
-    entries = read_entries(iter([b"null: 'null'\na: null\nb: ~\nc:"]), nulls="skip", warn=warnings.append)
-    assert [value for _, _, value in entries] == [b"null", b"null", b"~"]
-    assert [text[:7] for text in warnings] == ["line 2:"]
+def test_the_option_for_nulls_covers_each_null_of_yaml() -> None:
+    data = b"null: 'null'\na: null\nb: ~\nc:"
+    assert read(data, nulls="skip") == {b"null": b"null"}
+    assert read(data, nulls="empty") == {b"null": b"null", b"a": b"", b"b": b"", b"c": b""}
 
 
 def test_options_mean_the_same_for_yaml() -> None:
