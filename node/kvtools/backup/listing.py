@@ -89,10 +89,13 @@ class Listing:
                 name = f"{folder}/{folder_of_generation(number)}" if max(generations) > 1 else folder
                 self.histories.append(History(catalog, folder, name.lstrip("/")))
         ends_ms = dict(sorted((history.folder, history.end_ms) for history in self.histories))
-        self.histories.sort(key=lambda history: (-ends_ms[history.folder], -self._rank(history)))
+        self.histories.sort(key=lambda history: (ends_ms[history.folder], self._rank(history)), reverse=True)
 
-    def _rank(self, history: History) -> float:
-        """A generation that was resumed comes after the one that interrupted it, unless that went on too."""
+    def _rank(self, history: History) -> tuple[int, bool]:
+        """A generation that was resumed comes after the one that interrupted it, unless that went on too.
+
+        Return the number of a generation, and whether ``history`` comes after it instead of being it.
+        """
         others = self._catalogs[history.folder]
 
         def has_ended(other: Catalog, files: int) -> bool:
@@ -100,7 +103,7 @@ class Listing:
 
         notes = history.catalog.notes(Resumed)
         ended = (number for number, files in notes if number in others and has_ended(others[number], files))
-        return max([history.catalog.generation, *(number + 0.5 for number in ended)])
+        return max([(history.catalog.generation, False), *((number, True) for number in ended)])
 
     @classmethod
     def of(cls, catalog: Catalog, url: str = "") -> "Listing":
