@@ -27,8 +27,6 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/")
 async def visit() -> dict[str, object]:
-    visits = await kv.update(
-        "/shop/visits", lambda old: str(int(old.text) + 1 if old else 1), receipts="/shop/receipts/"
-    )
+    visits = await kv.update("/shop/visits", lambda old: str(int(old.text) + 1 if old else 1))
     greeting = settings.state.text("greeting", "Hello")
     return {"greeting": greeting, "visits": int(visits.text), "peers": list(peers.state)}

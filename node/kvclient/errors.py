@@ -60,11 +60,14 @@ def _restored(kind: type[E], args: tuple[object, ...]) -> E:
 class ForkError(_Picklable, RuntimeError):
     """This process can't use a client, because it was forked while grpc.aio was connected."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, skipped_hooks: bool = False) -> None:
         super().__init__(
-            "this process was forked while kvclient.aio or other code had a grpc.aio channel open, and grpc"
-            " can't work after that. Close asynchronous clients before the fork, use the synchronous client"
-            ' in the parent, or start processes with multiprocessing.get_context("spawn")'
+            "this process was forked without Python's fork hooks while a client was connected, and grpc can't"
+            " work after that. Start uWSGI with --lazy-apps, or make the first call after the fork"
+            if skipped_hooks
+            else "this process was forked while kvclient.aio or other code had a grpc.aio channel open, and"
+            " grpc can't work after that. Close asynchronous clients before the fork, use the synchronous"
+            ' client in the parent, or start processes with multiprocessing.get_context("spawn")'
         )
 
 
@@ -262,3 +265,12 @@ def without_frames(error: E) -> E:
     """Remove the traceback and the causes, whose frames would keep grpc running during a fork."""
     error.__traceback__ = error.__context__ = error.__cause__ = None
     return error
+
+
+def as_client_error(error: Exception) -> KvClientError:
+    """For the attributes named ``error``, whose readers rely on that type."""
+    if isinstance(error, KvClientError):
+        return error
+    wrapper = KvClientError(f"{type(error).__name__}: {error}")
+    wrapper.__cause__ = error
+    return wrapper

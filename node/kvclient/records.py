@@ -1,11 +1,13 @@
 """The records and changes that the clients return."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from kvnode.pb import kv_pb2
 
 from kvclient._base.pickling import loads_old_pickles
+from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient.keys import as_text
 
 __all__ = ["Change", "KeyValue", "Record"]
@@ -73,3 +75,41 @@ class Change:
     is_deletion: bool
     #: The record before the change, if there was one.  A watch needs ``prev_kv=True`` for it.
     previous: Record | None = field(default=None, repr=False, compare=False)
+
+
+# A frozen class takes three times as long to fill.  So the loops below fill these, and then change the class.
+class _OpenRecord:
+    __slots__ = Record.__slots__
+
+
+class _OpenChange:
+    __slots__ = Change.__slots__
+
+
+def records_of(messages: Iterable[kv_pb2.KeyValue]) -> list[Record]:
+    records = []
+    for message in messages:
+        record: Any = _OpenRecord()
+        record.key = message.key.decode("utf-8", "surrogateescape")
+        record.value = message.value
+        record.mod_revision = message.mod_revision
+        record.create_revision = message.create_revision
+        record.version = message.version
+        record.lease_id = message.lease
+        record.__class__ = Record
+        records.append(record)
+    return records
+
+
+def changes_of(events: Iterable[kv_pb2.Event]) -> list[Change]:
+    """Leaves out the receipts that updates put among a user's keys."""
+    events, changes, deletion = list(events), [], kv_pb2.Event.DELETE
+    for event, record in zip(events, records_of([event.kv for event in events]), strict=True):
+        if NESTED_RECEIPTS not in record.key:
+            change: Any = _OpenChange()
+            change.record = record
+            change.is_deletion = event.type == deletion
+            change.previous = records_of([event.prev_kv])[0] if event.HasField("prev_kv") else None
+            change.__class__ = Change
+            changes.append(change)
+    return changes

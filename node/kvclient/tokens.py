@@ -66,6 +66,11 @@ class Tokens:
         self._is_known = credentials is None
         self._locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
 
+    @property
+    def known(self) -> str | None:
+        """Like `current`, but None if that would have to log in."""
+        return self._token if self._is_known else None
+
     async def current(self) -> str:
         """Return the token to send; empty if there is none, for example while authentication is off.
 
@@ -82,13 +87,17 @@ class Tokens:
         """Log in again before the next call, which goes to another cluster."""
         self._is_known = self._credentials is None
 
+    def is_refused(self, error: KvClientError, used: str) -> bool:
+        """Whether a call that failed with the token ``used`` may succeed after a login."""
+        needs_login = error.text in _WRONG_USER and not used and self._credentials is not None
+        return needs_login or error.text in (_USER_EMPTY, _INVALID_TOKEN, _OLD_REVISION)
+
     async def renewed_after(self, error: KvClientError, used: str) -> bool:
         """Get a new token if ``error`` requires it.  Return whether to repeat the call.
 
         ``used`` is the token of the failed call.
         """
-        needs_login = error.text in _WRONG_USER and not used and self._credentials is not None
-        if error.text not in (_USER_EMPTY, _INVALID_TOKEN, _OLD_REVISION) and not needs_login:
+        if not self.is_refused(error, used):
             return False
         async with self._lock:
             if self._token == used:

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from kvclient import ClientClosedError, Credentials, KvClientError, PermissionDeniedError, sync
+from kvclient import ClientClosedError, KvClientError, sync
 from kvclient.records import Change, Record
 from kvclient.txn import compare_value, op_delete, op_put
 from kvtest.commands import call_kvctl
@@ -176,23 +176,6 @@ def test_without_a_receipt_an_update_says_what_it_cannot_know(single, kv, space)
         with pytest.raises(KvClientError, match="can't tell") as caught:
             cut.update(space, plus_one, receipts=None)
         assert (caught.value.is_maybe_applied, kv.get(space).text) == (True, "2")
-
-
-def test_recipes_need_only_their_own_prefix(tmp_path, caplog):
-    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
-        lines = "user add root:x,user grant-role root root,user add u:x,role add r,user grant-role u r"
-        for line in *lines.split(","), "role grant-permission r readwrite a/ --prefix", "auth enable":
-            assert call_kvctl(cluster.endpoints, *line.split()).code == 0
-        with sync.Client(cluster.endpoints, credentials=Credentials("u", "x"), **PATIENT) as kv:
-            with kv.view("a/") as view, kv.registration("a/me", ""):
-                assert [kv.update("a/n", plus_one).text for _ in "12"] == ["1", "2"]
-                assert caplog.text.count("receipts=") == 1
-                kv.update("a/n", plus_one, receipts="a/receipts/")
-                wait_until(lambda: len(view.state) == 3)
-            with pytest.raises(PermissionDeniedError):
-                kv.update("a/n", plus_one, receipts="b/")
-            with pytest.raises(KvClientError, match="permission denied"):
-                kv.view("b/")
 
 
 def test_recipes_work_after_a_fork(single, space):

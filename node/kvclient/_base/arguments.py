@@ -11,6 +11,7 @@ __all__ = [
     "also_named",
     "check_lease_id",
     "check_seconds",
+    "check_ttl",
     "check_type",
     "check_watch",
     "one_of",
@@ -60,6 +61,11 @@ def whole_seconds(name: str, value: float) -> int:
     if value % 1:
         raise ValueError(f"{name} must be a whole number of seconds, not {value}")
     return int(value)
+
+
+def check_ttl(ttl_s: int) -> None:
+    if whole_seconds("ttl_s", ttl_s) < 1:
+        raise ValueError(f"ttl_s must be at least 1 second, not {ttl_s}")
 
 
 def check_lease_id(lease_id: int) -> None:

@@ -9,17 +9,21 @@ from functools import lru_cache
 
 from kvnode.pb import rpc_pb2
 
-__all__ = ["warn_of_denied_receipts", "warn_of_dropped_lease"]
+__all__ = ["warn_of_denied_receipts", "warn_of_dropped_lease", "warn_of_unused_registration"]
 
 logger = logging.getLogger("kvclient._mistakes")
 
 
-def warn_of_denied_receipts(prefix: str) -> None:
+def warn_of_denied_receipts(key: str) -> None:
     logger.warning(
-        "this user may not write under %s, so update() usually can't tell what happened after a lost answer."
-        " Pass a prefix that it may write as receipts=, or None if you mean it",
-        prefix,
+        "this user may write no prefix of %r, so update() usually can't tell what happened after a lost"
+        " answer. Pass a prefix that it may write as receipts=, or None if you mean it",
+        key,
     )
+
+
+def warn_of_unused_registration(key: str) -> None:
+    logger.warning("the registration %r was never started: use it in a `with` block, or call start()", key)
 
 
 def warn_of_dropped_lease(key: str | bytes) -> None:

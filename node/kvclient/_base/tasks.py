@@ -1,7 +1,7 @@
 """Work in tasks of its own, so that cancelling the caller neither breaks it nor goes unnoticed."""
 
 import asyncio
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from kvclient.errors import without_frames
@@ -22,17 +22,25 @@ class Releases:
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[Any]] = set()
+        #: The releases that `wait` starts, when the client is closed.
+        self.at_close: set[Callable[[], Coroutine[Any, Any, None]]] = set()
 
-    async def run(self, release: Coroutine[Any, Any, T]) -> T:
+    def _start(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = in_background(release)
         self._running.add(task)
         task.add_done_callback(self._running.discard)
+        return task
+
+    async def run(self, release: Coroutine[Any, Any, T]) -> T:
+        task = self._start(release)
         # Not asyncio.shield: in Python 3.14 it logs the task's error if the caller was cancelled.
         await asyncio.wait([task])
         return task.result()
 
     async def wait(self, timeout_s: float) -> None:
         """Wait for all releases.  In a cancelled scope of anyio, every ``await`` is cancelled anew."""
+        while self.at_close:
+            self._start(self.at_close.pop()())
         loop, cancellation = asyncio.get_running_loop(), None
         deadline_s = loop.time() + timeout_s
         while self._running and loop.time() < deadline_s:

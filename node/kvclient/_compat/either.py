@@ -166,6 +166,7 @@ class Client(sync.Client):
     delete = _either(sync.Client.delete)
     get = _either(sync.Client.get)
     put = _either(sync.Client.put)
+    start = _either(sync.Client.start)
     txn = _either(sync.Client.txn)
     watch = _either(sync.Client.watch)
 
@@ -190,7 +191,7 @@ class Client(sync.Client):
 
     def __enter__(self) -> Self:
         self._is_async, self._has_with_block = False, True
-        return self
+        return super().__enter__()
 
     async def __aenter__(self) -> Self:
         self._note_await(stacklevel=3)

@@ -16,7 +16,7 @@ __all__ = ["MovedModules", "has_moved"]
 _MOVED = {
     "kvclient._mistakes": "kvclient._base.mistakes",
     "kvclient._one_stream": "kvclient._recipes.one_stream",
-    "kvclient._receipts": "kvclient._services.receipts",
+    "kvclient._receipts": "kvclient._recipes.receipts",
     "kvclient._registration": "kvclient._recipes.registration",
     "kvclient._state": "kvclient._recipes.state",
     "kvclient._tracker": "kvclient._recipes.tracker",

@@ -2,11 +2,15 @@
 
 import asyncio
 import logging
+import sys
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Self
 
 from kvnode.backoff import Backoff
 
-from kvclient._base.arguments import whole_seconds
+from kvclient._base.arguments import check_ttl
+from kvclient._base.mistakes import warn_of_unused_registration
 from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.session import Session
@@ -14,7 +18,7 @@ from kvclient._services.client import Client
 from kvclient._transport.repeating import Repeater
 from kvclient.errors import ClientClosedError, KvClientError, LeaseNotFoundError, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, as_value
-from kvclient.txn import compare_lease, compare_mod, op_put
+from kvclient.txn import compare_lease, compare_mod, op_delete, op_put
 
 __all__ = ["REGISTRATION_TTL_S", "Registration"]
 
@@ -24,25 +28,64 @@ REGISTRATION_TTL_S: Final = 10
 
 
 class Registration:
-    """Like `kvclient.sync.Registration`, for an ``async with`` block."""
+    """Like `kvclient.sync.Registration`, with ``async with`` and ``await``."""
+
+    _is_unused = False
 
     def __init__(self, client: Client, key: str | bytes, value: str | bytes, ttl_s: int) -> None:
-        if whole_seconds("ttl_s", ttl_s) < 1:
-            raise ValueError(f"ttl_s must be at least 1 second, not {ttl_s}")
+        check_ttl(ttl_s)
         self._client, self._key, self._ttl_s = client, as_bytes(key), ttl_s
         self._first_value = self._value = as_value(value)
         self._session: Session | None = None
         self._task: asyncio.Task[None] | None = None
-        self._has_key = False
+        #: 0 unless this registration has the key.
+        self._lease_id = 0
+        self._is_replaced = self._is_entered = False
+        self._is_unused = True
 
     @property
     def is_registered(self) -> bool:
         session = self._session
-        return self._has_key and session is not None and not session.is_lost
+        return bool(self._lease_id) and session is not None and not session.is_lost
+
+    async def start(self) -> Self:
+        """Write the key, and keep it until the registration or its client is closed."""
+        await self._start()
+        self._client._connections.releases.at_close.add(self.close)
+        return self
+
+    async def close(self) -> None:
+        """Delete the key."""
+        session, self._session, self._is_entered = self._session, None, False
+        task, self._task = self._task, None
+        self._note_lease(0)
+        releases = self._client._connections.releases
+        releases.at_close.discard(self.close)
+        if task is not None:
+            task.cancel()
+        if session is not None:
+            await releases.run(self._end(session, had_key=task is not None and not self._is_replaced))
 
     async def __aenter__(self) -> Self:
-        if self._session is not None:
+        if self._is_entered:
             raise RuntimeError("this registration is in use already")
+        self._is_entered = True
+        await self._start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
+        # A server's main process keeps to its end the registrations that only its workers start.
+        if self._is_unused and not is_exiting():
+            warn_of_unused_registration(as_text(self._key))
+
+    async def _start(self) -> None:
+        if self._session is not None and not (self._task and self._task.done()):
+            return
+        self._is_unused = self._is_replaced = False
+        self._task = None
         session = self._session = self._new_session()
         self._value = self._first_value
         try:
@@ -52,17 +95,24 @@ class Registration:
             put = op_put(self._key, self._value, lease_id=session.lease_id)
             await Repeater(self._client._connections).send(lambda: self._client.txn([is_new], [put]))
         except BaseException:
-            await self.__aexit__()
+            await self.close()
             raise
-        self._has_key, self._task = True, in_background(self._keep(session))
-        return self
+        if self._session is not session:  # It was closed meanwhile.
+            await session.close()
+            return
+        self._note_lease(session.lease_id)
+        self._task = in_background(self._keep(session))
 
-    async def __aexit__(self, *_: object) -> None:
-        session, self._session, self._has_key = self._session, None, False
-        if self._task is not None:
-            self._task.cancel()
-            self._task = None
-        if session is not None:
+    async def _end(self, session: Session, *, had_key: bool) -> None:
+        try:
+            # A transaction or another client may have detached the key just now.
+            with suppress(KvClientError):  # The session warns of an outage.
+                if had_key and (found := await self._client.get(self._key)) and not found.lease:
+                    is_unchanged = compare_mod(self._key, "=", found.mod_revision)
+                    await Repeater(self._client._connections).send(
+                        lambda: self._client.txn([is_unchanged], [op_delete(self._key)])
+                    )
+        finally:
             await session.close()
 
     def _new_session(self, lease_id: int = 0) -> Session:
@@ -72,14 +122,20 @@ class Registration:
 
     async def _keep(self, session: Session) -> None:
         backoff = Backoff(0.05, 2)
-        failure: KvClientError | None = None
+        failure: Exception | None = None
         while self._session is session:
             try:
                 if isinstance(failure, LeaseNotFoundError) or session.is_lost:
                     self._note_loss("its lease was not renewed in time")
                     session = self._session = await self._renewed(session)
                 failure = await first_of(session.lost(), self._guard_key(session, backoff))
-            except KvClientError as error:
+            except ClientClosedError:
+                return
+            except Exception as error:
+                if not isinstance(error, KvClientError) and type(error) is not type(failure):
+                    logger.error(
+                        "the registration %r has failed, and tries again: %s", as_text(self._key), str(error)
+                    )
                 failure = without_frames(error)
             if isinstance(failure, LeaseNotFoundError):
                 self._note_loss(str(failure))
@@ -106,10 +162,12 @@ class Registration:
 
     async def _mend_key(self, lease_id: int) -> None:
         found = await self._client.get(self._key)
+        self._is_replaced = found is not None and found.lease not in (0, lease_id)
         if found is None:
             self._note_loss("its lease has ended, or its key was deleted")
         elif found.lease in (0, lease_id):
-            self._value, self._has_key = found.value, True
+            self._value = found.value
+            self._note_lease(lease_id)
         else:  # Two owners would otherwise overwrite each other without end.
             self._note_loss("another process has registered the same key")
         if found is None or not found.lease:
@@ -117,7 +175,15 @@ class Registration:
             await self._client.txn([is_unchanged], [op_put(self._key, self._value, lease_id=lease_id)])
 
     def _note_loss(self, reason: str) -> None:
-        if self._has_key:
+        if self._lease_id:
             text = "the registration %r was lost, and comes back as soon as it can: %s"
             logger.warning(text, as_text(self._key), reason)
-        self._has_key = False
+        self._note_lease(0)
+
+    def _note_lease(self, lease_id: int) -> None:
+        registered = self._client._connections.registered
+        if lease_id:
+            registered[self._key] = lease_id
+        elif registered.get(self._key) == self._lease_id:
+            del registered[self._key]
+        self._lease_id = lease_id

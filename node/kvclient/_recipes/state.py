@@ -1,7 +1,8 @@
 """The keys of a prefix at one revision."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from types import EllipsisType
+from typing import Any, Final, overload
 
 from kvclient.records import Change, Record
 
@@ -28,9 +29,13 @@ class State(Mapping[str, Record]):
         self._buckets: list[dict[str, Record]] = [{}] * _BUCKETS
         self._write((records or {}).items())
 
-    def text(self, name: str, default: str | None = None) -> str:
+    @overload
+    def text(self, name: str, default: str = ...) -> str: ...
+    @overload
+    def text(self, name: str, default: None) -> str | None: ...
+    def text(self, name: str, default: str | EllipsisType | None = ...) -> str | None:
         """Return a value as text.  If it is missing, return ``default``, or without one raise KeyError."""
-        return self[name].text if default is None or name in self else default
+        return self[name].text if isinstance(default, EllipsisType) or name in self else default
 
     def changes_since(self, earlier: "State") -> list[Change]:
         """Return the keys that differ, in key order.  A deletion has this state's revision."""

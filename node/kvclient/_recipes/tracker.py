@@ -15,13 +15,14 @@ from kvnode.pb import kv_pb2
 from kvnode.status import StatusCode
 
 from kvclient._base.arguments import check_seconds
+from kvclient._base.receipt_keys import is_hidden_receipt
 from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.state import State
 from kvclient._services.client import Client
 from kvclient._services.watch import WatchBatch, Watcher
 from kvclient._transport.repeating import is_temporary
-from kvclient.errors import ClientClosedError, CompactedError, KvClientError, without_frames
+from kvclient.errors import ClientClosedError, CompactedError, KvClientError, as_client_error, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, prefix
 from kvclient.records import Record
 
@@ -53,6 +54,8 @@ class Tracker:
         self._stale_after_s = stale_after_s
         self.state = State(is_stale=True) if state is None else state._after((), state.revision, True)
         self.error: KvClientError | None = None
+        #: The cause of ``error`` if that is not the cluster's, such as a missing certificate file.
+        self._fault: Exception | None = None
         self.is_closed = False
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -61,17 +64,19 @@ class Tracker:
     async def start(self) -> None:
         """Return when there is a state."""
         self._task = self._task or in_background(self._run())
+        is_first = not self.state.revision
         try:
-            await self.wait(lambda state: not state.is_stale or bool(state.revision and self.error))
+            await self._until(lambda state: not state.is_stale or bool(state.revision and self.error))
         except BaseException:
-            await self.close()
+            if is_first:  # Otherwise the program has the view already, and other threads may use it.
+                await self.close()
             raise
         if not self.state.revision:
-            raise self.error or ClientClosedError
+            raise self._fault or self.error or ClientClosedError
 
     async def close(self) -> None:
         self._end()
-        if self._task is not None:
+        if self._task is not None and not self._task.done():
             self._task.cancel()
             await asyncio.wait([self._task])
 
@@ -79,6 +84,20 @@ class Tracker:
         self, condition: Callable[[State], object], timeout_s: float | None = None
     ) -> State | None:
         """Return the state once it meets the condition, or None once the tracker is closed."""
+
+        def is_met(state: State) -> object:
+            if not (result := condition(state)) and self._fault:
+                raise without_frames(self._fault)
+            return result
+
+        return await self._until(is_met, timeout_s)
+
+    async def news(self, seen: State | None, *, raises: bool = True) -> State | None:
+        return await (self.wait if raises else self._until)(lambda state: state._is_news_after(seen))
+
+    async def _until(
+        self, condition: Callable[[State], object], timeout_s: float | None = None
+    ) -> State | None:
         try:
             async with asyncio.timeout(timeout_s):
                 while not self.is_closed:
@@ -89,9 +108,6 @@ class Tracker:
             raise TimeoutError("the view did not meet the condition within timeout_s") from None
         return None
 
-    async def news(self, seen: State | None) -> State | None:
-        return await self.wait(lambda state: state._is_news_after(seen))
-
     async def _run(self) -> None:
         now, backoff = asyncio.get_running_loop().time, Backoff(0.05, 2)
         deadline_s = now() + self._client._connections.timeout_s
@@ -100,11 +116,14 @@ class Tracker:
                 try:
                     await self._read_and_follow()
                     return  # The client was closed.
-                except KvClientError as error:
+                except ClientClosedError:
+                    return
+                except Exception as error:
                     if self.error is None:
                         backoff.reset()
-                    self.error = without_frames(error)
-                    may_pass = is_temporary(error) or isinstance(error, CompactedError)
+                    self.error = as_client_error(without_frames(error))
+                    self._fault = None if error is self.error else error
+                    may_pass = is_temporary(self.error) or isinstance(error, CompactedError)
                     if not self.state.revision and (not may_pass or now() >= deadline_s):
                         return
                 self._show(self.state)
@@ -144,7 +163,9 @@ class Tracker:
         state, rest, limit = State(), self._keys, _FIRST_PAGE_KEYS
         while True:
             page = await self._client.range(rest, limit=limit, revision=state.revision)
-            records = ((self._name_of(pair), Record.from_message(pair)) for pair in page.kvs)
+            records = (
+                (self._name_of(pair), Record.from_message(pair)) for pair in page.kvs if self._shows(pair)
+            )
             state = state._after(records, state.revision or page.header.revision, False)
             if not page.more:
                 return state
@@ -153,9 +174,12 @@ class Tracker:
 
     def _apply(self, batch: WatchBatch, base_revision: int) -> None:
         writes = (
-            (self._name_of(one.kv), None if one.type == kv_pb2.Event.DELETE else Record.from_message(one.kv))
-            for one in batch.events
-            if one.kv.mod_revision > base_revision
+            (
+                self._name_of(event.kv),
+                None if event.type == kv_pb2.Event.DELETE else Record.from_message(event.kv),
+            )
+            for event in batch.events
+            if event.kv.mod_revision > base_revision and self._shows(event.kv)
         )
         revision = batch.events[-1].kv.mod_revision if batch.events else batch.revision
         self._show(self.state._after(writes, max(revision, base_revision), self.state.is_stale))
@@ -189,7 +213,7 @@ class Tracker:
         if self._expiry is not None:
             self._expiry.cancel()
         self._expiry = asyncio.get_running_loop().call_at(as_of_s + self._stale_after_s, self._expire)
-        self.error = None
+        self.error = self._fault = None
         self._show(state._after((), state.revision, False))
 
     def _expire(self) -> None:
@@ -207,6 +231,9 @@ class Tracker:
         self.state = state
         self._changed.set()
         self._changed.clear()
+
+    def _shows(self, pair: kv_pb2.KeyValue) -> bool:
+        return not is_hidden_receipt(pair.key, self._prefix)
 
     def _name_of(self, pair: kv_pb2.KeyValue) -> str:
         return as_text(pair.key[len(self._prefix) :])

@@ -1,22 +1,31 @@
 """An atomic update in steps.  Between them, each client calls the program's function in its own way."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from enum import Enum
 from random import SystemRandom
 from typing import Final, TypeAlias
+from weakref import WeakKeyDictionary
 
 from kvnode.backoff import Backoff
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
-from kvclient._base.arguments import check_seconds, check_type
-from kvclient._base.mistakes import warn_of_denied_receipts
+from kvclient._base.arguments import check_seconds, check_ttl, check_type
 from kvclient._base.real_time import monotonic
+from kvclient._recipes.receipts import RECEIPTS, Receipt, Receipts
+from kvclient._recipes.turns import Queues, Turn
 from kvclient._services.client import Client
-from kvclient._services.receipts import RECEIPTS, Receipt
 from kvclient._transport.repeating import is_temporary
-from kvclient.errors import KvClientError, LeaseNotFoundError, PermissionDeniedError, without_frames
+from kvclient.errors import (
+    KvClientError,
+    LeaseNotFoundError,
+    NoSpaceError,
+    PermissionDeniedError,
+    without_frames,
+)
 from kvclient.keys import as_bytes, as_text, as_value
 from kvclient.records import Record
 from kvclient.txn import compare_mod, op_delete, op_get, op_put
@@ -34,72 +43,131 @@ UPDATE_TIMEOUT_S: Final = 60.0
 NewValue: TypeAlias = str | bytes | Deletion | None
 NewValues: TypeAlias = Mapping[str, NewValue] | None
 Records: TypeAlias = dict[str, Record | None]
+Writes: TypeAlias = Mapping[str, bytes | None]
 
-_APPLIED: Final = b"applied"
+# A function that takes longer loses its turn: it may be waiting for another update of the same key.
+_MAX_TURN_S: Final = 1.0
 # Leaves the program's own sequence of random numbers alone.
 _RANDOM: Final = SystemRandom()
 
 
+class _Shared:
+    """What the updates of a client share.  A forked child has another event loop, and so gets its own."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.receipts = Receipts()
+        self.queues: Queues = {}
+
+
+_shared: Final[WeakKeyDictionary[object, _Shared]] = WeakKeyDictionary()
+
+
 class Update:
-    """Call `read` and `write` in turn, until `write` returns the records."""
+    """Call `read` and `write` in turn, until `write` returns the records.  After any error, call `close`."""
 
     def __init__(
-        self, client: Client, keys: Iterable[str | bytes], timeout_s: float, receipts: str | None
+        self,
+        client: Client,
+        keys: Iterable[str | bytes],
+        timeout_s: float,
+        receipts: str | None,
+        ttl_s: int | None,
     ) -> None:
         if isinstance(keys, str | bytes):
             raise TypeError("keys must be a list of keys; for one key, use update()")
         check_seconds("timeout_s", timeout_s)
         check_type("receipts", receipts, (str, type(None)), "a prefix or None")
-        self._client, self._pool, self._timeout_s = client, client._receipts, timeout_s
-        self._folder = None if receipts == RECEIPTS and self._pool.is_denied else receipts
-        self._was_denied = False
+        if ttl_s is not None:
+            check_ttl(ttl_s)
+        self._client, self._timeout_s, self._folder, self._ttl_s = client, timeout_s, receipts, ttl_s
         self._records: Records = dict.fromkeys(as_text(as_bytes(key)) for key in keys)
         self._revision = 0
+        #: The records as the last transaction found them, if it failed.
+        self._conflict: rpc_pb2.TxnResponse | None = None
+        self._attempts = 0
         self._receipt: Receipt | None = None
-        self._deadline_s, self._backoff = monotonic() + timeout_s, Backoff(0.005, 1)
+        #: The lease for the keys that this attempt creates.
+        self._lease_id = 0
+        self._turn = Turn({}, ())
+        self._turn_timer: asyncio.TimerHandle | None = None
+        self._deadline_s = monotonic() + timeout_s
+        self._backoff = Backoff(0.005, 1)
 
     async def read(self) -> Records:
-        # Before the read, whose revision must include the last use of the receipt.
-        if self._folder is not None and self._receipt is None:
-            try:
-                self._receipt = await self._pool.take()
-            except KvClientError as error:
-                error.is_maybe_applied = False  # That was about the lease.
-                raise
-        answer = await self._client.txn(success=[op_get(key) for key in self._records])
+        if not self._attempts:
+            self._join()
+        self._attempts += 1
+        answer, self._conflict = self._conflict, None
+        # Every second attempt starts at once from what the conflict has shown.  After a pause and a read, it
+        # would always come too late for a process whose queue never empties.
+        if answer is None or self._attempts % 2 or not self._turn.is_held:
+            if self._attempts > 1:
+                await asyncio.sleep(_RANDOM.uniform(0, self._backoff.take_s()))
+            await self._turn.wait(self._deadline_s - monotonic())
+            with self._preparing():
+                await self._take_receipt()  # The read's revision must include its last use.
+                answer = await self._client.txn(success=[op_get(key) for key in self._records])
         self._revision = answer.header.revision
         for key, part in zip(self._records, answer.responses, strict=True):
             self._records[key] = next(map(Record.from_message, part.response_range.kvs), None)
+        self._turn_timer = asyncio.get_running_loop().call_later(_MAX_TURN_S, self._turn.leave)
         return self._records.copy()
 
     async def write(self, values: NewValues) -> Records | None:
         """Return the new records, or None if nothing was written and the update must begin again."""
+        if self._turn_timer:
+            self._turn_timer.cancel()
         writes = self._checked(values)
         try:
-            revision = await self._commit(writes) if writes else self._revision
+            revision = await self._commit_with_lease(writes) if writes else self._revision
         except LeaseNotFoundError:  # It was revoked, or a restore has undone it.
-            if self._receipt is None:
+            if self._receipt is None or (self._attempts > 1 and monotonic() >= self._deadline_s):
                 raise
             self._pool.forget_lease(self._receipt)
             self._receipt = None
             return None
-        except PermissionDeniedError:
-            if self._folder != RECEIPTS:
-                raise
-            self._folder, self._receipt, self._was_denied = None, None, True
-            return await self.write(values)
         if revision:
-            if self._was_denied and not self._pool.is_denied:  # The keys themselves were not the reason.
-                self._pool.is_denied = True
-                warn_of_denied_receipts(RECEIPTS)
-            if self._receipt:
-                self._pool.give_back(self._receipt)
+            await self.close()
             return self._records | {key: self._written(key, value, revision) for key, value in writes.items()}
         if monotonic() >= self._deadline_s:
             text = f"the update was not applied: others kept changing its keys for {self._timeout_s:g} s"
             raise KvClientError(text, code=StatusCode.ABORTED)
-        await asyncio.sleep(_RANDOM.uniform(0, self._backoff.take_s()))
         return None
+
+    async def close(self) -> None:
+        if self._turn_timer:
+            self._turn_timer.cancel()
+        self._turn.leave()
+        if self._receipt:
+            self._pool.give_back(self._receipt)
+            self._receipt = None
+
+    def _join(self) -> None:
+        shared = _shared.get(self._client._connections)
+        if shared is None or shared.loop is not asyncio.get_running_loop():
+            shared = _shared[self._client._connections] = _Shared()
+        self._pool = shared.receipts
+        self._turn = Turn(shared.queues, list(self._records))
+
+    @contextmanager
+    def _preparing(self) -> Iterator[None]:
+        """For the requests that can't apply the update."""
+        try:
+            yield
+        except KvClientError as error:
+            if is_temporary(error):
+                self._turn.wake_all()
+            error.is_maybe_applied = False
+            raise
+
+    async def _take_receipt(self) -> None:
+        if self._folder is not None and self._receipt is None:
+            try:
+                self._receipt = await self._pool.take(self._client)
+            except KvClientError as error:
+                if is_temporary(error):  # A full store grants no lease, but still deletes.
+                    raise
 
     def _checked(self, values: NewValues) -> dict[str, bytes | None]:
         """Return the value for each key that changes, or None to delete it."""
@@ -115,30 +183,78 @@ class Update:
                 writes[key] = as_value(value)
         return writes
 
-    async def _commit(self, writes: Mapping[str, bytes | None]) -> int:
+    async def _commit_with_lease(self, writes: Writes) -> int:
+        if self._ttl_s is None or all(self._records[key] for key in writes):
+            return await self._commit_with_receipt(writes)
+        with self._preparing():
+            self._lease_id = (await self._client.lease.grant(self._ttl_s)).ID
+        is_unused = False
+        try:
+            revision = await self._commit_with_receipt(writes)
+            is_unused = not revision
+            return revision
+        except KvClientError as error:
+            is_unused = not without_frames(error).is_maybe_applied
+            raise
+        finally:
+            if is_unused:
+                with suppress(KvClientError):  # Then it expires by itself.
+                    await self._client.lease.revoke(self._lease_id)
+
+    async def _commit_with_receipt(self, writes: Writes) -> int:
+        """Do without the receipt if the cluster refuses it, for a quota, a limit or a permission."""
+        folder, key = self._folder, next(iter(writes))
+        for was_denied in (False, True) if self._receipt else ():
+            try:
+                if self._folder == RECEIPTS:
+                    with self._preparing():
+                        folder = await self._pool.folder_for(self._client, key, was_denied=was_denied)
+                if folder is None:
+                    break
+                return await self._commit(writes, folder)
+            except PermissionDeniedError:
+                if self._folder != RECEIPTS:  # The program has chosen it.
+                    raise
+            except KvClientError as error:
+                if is_temporary(error) or isinstance(error, LeaseNotFoundError):
+                    raise
+                break
+        revision = await self._commit(writes, None)
+        if folder is None and self._folder is not None:
+            self._pool.warn_once(key)
+        return revision
+
+    async def _commit(self, writes: Writes, folder: str | None) -> int:
         """Return the revision of the writes, or 0 if they were not applied and never will be."""
         compare = [
             compare_mod(key, "=", old.mod_revision if old else 0) for key, old in self._records.items()
         ]
         success = [self._operation(key, value) for key, value in writes.items()]
-        if receipt := self._receipt:
-            receipt_key = f"{self._folder}{receipt.name}"
+        failure = []  # Without a receipt, the request is as small as it can be.
+        if receipt := (None if folder is None else self._receipt):
+            # A cancelled update's request may still write the same receipt, but with another mark.
+            receipt_key, mark = f"{folder}{receipt.name}", os.urandom(8).hex().encode()
             is_open = compare_mod(receipt_key, "<", self._revision + 1)
             compare.append(is_open)
-            success.append(op_put(receipt_key, _APPLIED, lease_id=receipt.lease_id))
+            success.append(op_put(receipt_key, mark, lease_id=receipt.lease_id))
+            failure = [op_get(key) for key in self._records]
         try:
-            answer = await self._client.txn(compare, success)
+            answer = await self._client.txn(compare, success, failure)
+            self._conflict = answer if failure and not answer.succeeded else None
             return answer.header.revision if answer.succeeded else 0
         except KvClientError as error:
-            if not error.is_maybe_applied:
-                raise
             lost = without_frames(error)
+        if receipt and isinstance(lost, NoSpaceError):  # etcd may apply the write that fills it.
+            if revision := _revision_of(mark, await self._insist([], [op_get(receipt_key)], [])):
+                return revision
+            raise lost
+        if not lost.is_maybe_applied:
+            raise lost
+        self._turn.leave()
         if receipt:
             # Whichever writes the receipt first shuts out the other, so the lost request can't arrive later.
             cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id)
-            answer = await self._insist([is_open], [cancel], [op_get(receipt_key)])
-            found = answer.responses[0].response_range.kvs
-            return found[0].mod_revision if found and found[0].value == _APPLIED else 0
+            return _revision_of(mark, await self._insist([is_open], [cancel], [op_get(receipt_key)]))
         # A key never gets a revision back, so only one copy can succeed.  But it can be missing again.
         if any(self._records[key] for key in writes):
             answer = await self._insist(compare, success, [])
@@ -164,15 +280,21 @@ class Update:
     def _operation(self, key: str, value: bytes | None) -> rpc_pb2.RequestOp:
         if value is None:
             return op_delete(key)
-        put = op_put(key, value)
-        put.request_put.ignore_lease = bool((old := self._records[key]) and old.lease_id)
+        old = self._records[key]
+        put = op_put(key, value, lease_id=0 if old else self._lease_id)
+        put.request_put.ignore_lease = bool(old and old.lease_id)
         return put
 
     def _written(self, key: str, value: bytes | None, revision: int) -> Record | None:
         if value is None:
             return None
-        old = self._records[key] or Record(key, b"", 0, revision, 0, 0)
+        old = self._records[key] or Record(key, b"", 0, revision, 0, self._lease_id)
         return Record(key, value, revision, old.create_revision, old.version + 1, old.lease_id)
+
+
+def _revision_of(mark: bytes, answer: rpc_pb2.TxnResponse) -> int:
+    found = answer.responses[0].response_range.kvs
+    return found[0].mod_revision if found and found[0].value == mark else 0
 
 
 def _unknown(cause: KvClientError, advice: str = "") -> KvClientError:

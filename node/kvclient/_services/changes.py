@@ -9,7 +9,7 @@ from typing import Final, NoReturn, Self, TypeAlias
 from kvclient._base.tasks import in_background, isolated
 from kvclient._services.callbacks import notify_async
 from kvclient._services.watch import Watcher
-from kvclient.errors import KvClientError
+from kvclient.errors import ClientClosedError, KvClientError, as_client_error
 from kvclient.records import Change
 
 __all__ = ["NOT_ITERABLE", "CallingWatcher", "OnChange", "Watch", "log_failure"]
@@ -58,6 +58,8 @@ class Watch:
 class CallingWatcher(Watcher):
     """A watcher whose own task gives each change to a callback."""
 
+    _failure: Exception | None = None
+
     def start(self, callback: OnChange) -> Self:
         self._start_now()
         self._starting = in_background(self._started())
@@ -75,8 +77,8 @@ class CallingWatcher(Watcher):
         await super().close()
         if asyncio.current_task() is not self._calling:
             await asyncio.wait([self._calling])
-        if self.error:
-            raise self.error
+        if self._failure:
+            raise self._failure
 
     async def _call(self, callback: OnChange) -> None:
         try:
@@ -86,12 +88,12 @@ class CallingWatcher(Watcher):
                     await notify_async(callback, change)
                     if self._is_closed:
                         return
-        except StopAsyncIteration:
+        except (StopAsyncIteration, ClientClosedError):
             pass
-        except KvClientError as error:
-            self.error = error
+        except Exception as error:
+            self._failure, self.error = error, as_client_error(error)
             log_failure(error)
 
 
-def log_failure(error: KvClientError) -> None:
+def log_failure(error: Exception) -> None:
     logger.error("a watch has failed, so its callback gets no more changes: %s", error)

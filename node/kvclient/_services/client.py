@@ -3,15 +3,22 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import copy
-from typing import Self, TypeAlias, TypeVar, cast
+from typing import Any, Self, TypeAlias, TypeVar, cast
 
 from google.protobuf.message import Message
 from grpc import aio
 from kvnode.pb import kv_pb2, rpc_pb2
 
 from kvclient import methods
-from kvclient._base.arguments import check_lease_id, check_seconds, check_type, check_watch, whole_seconds
+from kvclient._base.arguments import (
+    check_lease_id,
+    check_seconds,
+    check_ttl,
+    check_type,
+    check_watch,
+)
 from kvclient._base.mistakes import warn_of_dropped_lease
+from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._services.auth import AuthCalls
 from kvclient._services.callbacks import check_callback
 from kvclient._services.changes import CallingWatcher, OnChange
@@ -20,15 +27,14 @@ from kvclient._services.history import HistoryCalls, When
 from kvclient._services.lease import HasLease, LeaseCalls
 from kvclient._services.maintenance import MaintenanceCalls
 from kvclient._services.quotas import QuotaCalls
-from kvclient._services.receipts import Receipts
 from kvclient._services.watch import Watcher
 from kvclient._transport.connection import ConnectionOptions, Connections
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoints
 from kvclient._transport.environment import FollowedSecret, client_from_env
-from kvclient.errors import KvClientError
+from kvclient.errors import CompactedError, KvClientError, LeaseNotFoundError, PermissionDeniedError
 from kvclient.keys import KeyRange, Keys, as_bytes, as_text, as_value, from_key, key_range, prefix
 from kvclient.methods import Method
-from kvclient.records import KeyValue, Record
+from kvclient.records import KeyValue, Record, records_of
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens
 from kvclient.txn import compare_create, compare_mod, compare_value, op_put
@@ -96,7 +102,6 @@ class Client:
     def _attach(self, connections: Connections) -> None:
         self._connections = connections
         self.lease = LeaseCalls(self._connections)
-        self._receipts = Receipts(self.lease)
         self.auth = AuthCalls(self._connections)
         self.cluster = ClusterCalls(self._connections)
         self.quotas = QuotaCalls(self._connections)
@@ -148,11 +153,17 @@ class Client:
         async with AsyncExitStack() as stack:
             yield await self._connections.channel(stack, endpoint)
 
+    async def start(self) -> Self:
+        """Make a closed client usable again, as ``async with`` does.  A new client needs no start."""
+        self._connections.reopen()
+        return self
+
     async def close(self) -> None:
         """Close all connections.  Running releases of locks and leases finish; other calls are cancelled."""
         await self._connections.close()
 
     async def __aenter__(self) -> Self:
+        self._connections.reopen()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -237,19 +248,21 @@ class Client:
         """Return the records from ``start`` up to, but without, ``end``.  None means no end."""
         keys = KeyRange(from_key(start).key, as_bytes(end)) if end else from_key(start)
         order = rpc_pb2.RangeRequest.DESCEND if reverse else rpc_pb2.RangeRequest.NONE
-        response = await self.range(keys, limit=limit, sort_order=order, revision=revision, at=at)
-        return [Record.from_message(message) for message in response.kvs]
+        return await self._list(keys, limit=limit, sort_order=order, revision=revision, at=at)
 
     async def get_keys(
         self, start: str | bytes, *, limit: int = 0, revision: int = 0, at: When | None = None
     ) -> list[str]:
         """Return the keys that begin with ``start``, in order and without their values."""
-        response = await self.range(prefix(start), limit=limit, keys_only=True, revision=revision, at=at)
-        return [as_text(message.key) for message in response.kvs]
+        records = await self._list(prefix(start), limit=limit, keys_only=True, revision=revision, at=at)
+        return [record.key for record in records]
 
     async def count_prefix(self, start: str | bytes, *, revision: int = 0, at: When | None = None) -> int:
         """Return how many keys begin with ``start``."""
-        return (await self.range(prefix(start), count_only=True, revision=revision, at=at)).count
+        found = await self.range(prefix(start), count_only=True, revision=revision, at=at)
+        if at is None:
+            revision = revision or found.header.revision
+        return found.count and found.count - await self._count_receipts(start, revision, at)
 
     async def pages(
         self, keys: Keys, *, page_size: int = 1000, revision: int = 0, keys_only: bool = False
@@ -297,14 +310,16 @@ class Client:
             ignore_value=ignore_value,
             ignore_lease=ignore_lease,
         )
-        if ttl_s is None:
-            return await self._connections.unary(methods.PUT, request, timeout_s=timeout_s)
 
-        def write(new_lease_id: int) -> Awaitable[rpc_pb2.PutResponse]:
+        def write(new_lease_id: int) -> "Awaitable[rpc_pb2.PutResponse]":
             request.lease = new_lease_id
             return self._connections.unary(methods.PUT, request, timeout_s=timeout_s)
 
-        return await self._expiring(write, ttl_s, bool(lease_id or ignore_lease), timeout_s)
+        if ttl_s is not None:
+            return await self._expiring(write, ttl_s, bool(lease_id or ignore_lease), timeout_s)
+        if request.key in self._connections.registered and not (lease_id or ignore_lease):
+            return await self._keeping_lease(write, request.key)
+        return await self._connections.unary(methods.PUT, request, timeout_s=timeout_s)
 
     async def compare_and_swap(
         self,
@@ -338,6 +353,8 @@ class Client:
 
         if ttl_s is not None:
             return (await self._expiring(write, ttl_s, bool(lease_id), timeout_s)).succeeded
+        if put.request_put.key in self._connections.registered and not lease_id:
+            return (await self._keeping_lease(write, put.request_put.key)).succeeded
         may_drop_lease = lease is None and not lease_id
         put.request_put.prev_kv = may_drop_lease and isinstance(expected, str | bytes)
         response = await self.txn([condition], [put], timeout_s=timeout_s)
@@ -457,14 +474,44 @@ class Client:
 
     # -- private ---------------------------------------------------------------
 
+    async def _list(self, keys: KeyRange, *, limit: int, **options: Any) -> list[Record]:
+        """Return records without the receipts that updates have put among them."""
+        asked = limit
+        while True:
+            response = await self.range(keys, limit=asked, **options)
+            records = records_of(response.kvs)
+            if NESTED_RECEIPTS[:-1] in as_text(keys.key):
+                return records
+            shown = [record for record in records if NESTED_RECEIPTS not in record.key]
+            if not response.more or len(shown) >= min(limit, len(records)):
+                return shown[:limit] if limit > 0 else shown
+            asked += 2 * (len(records) - len(shown))
+
+    async def _delete_prefix(self, start: str | bytes) -> int:
+        receipts = await self._count_receipts(start)
+        return max((await self.delete(prefix(start))).deleted - receipts, 0)
+
+    async def _count_receipts(self, start: str | bytes, revision: int = 0, at: When | None = None) -> int:
+        """Return how many receipts there are if ``start`` is a user's prefix."""
+        if self._connections.has_user:
+            folder = prefix(as_bytes(start) + NESTED_RECEIPTS.encode())
+            with suppress(PermissionDeniedError, CompactedError):
+                return (await self.range(folder, count_only=True, revision=revision, at=at)).count
+        return 0
+
+    async def _keeping_lease(self, write: Callable[[int], Awaitable[Resp]], key: bytes) -> Resp:
+        """Write a registered key.  Without its lease, it would stay for ever if this process died now."""
+        with suppress(LeaseNotFoundError):  # The registration will attach its next lease.
+            return await write(self._connections.registered[key])
+        return await write(0)
+
     async def _expiring(
         self, write: Callable[[int], Awaitable[Resp]], ttl_s: int, has_lease: bool, timeout_s: float | None
     ) -> Resp:
         """Call ``write`` with a new lease.  Revoke the lease if it is certain that no key got it."""
         if has_lease:
             raise ValueError("ttl_s gives the key a new lease, so it can't be combined with another lease")
-        if whole_seconds("ttl_s", ttl_s) < 1:
-            raise ValueError(f"ttl_s must be at least 1 second, not {ttl_s}")
+        check_ttl(ttl_s)
         lease_id = (await self.lease.grant(ttl_s, timeout_s=timeout_s)).ID
         is_unused = False
         try:

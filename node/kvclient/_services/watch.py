@@ -33,7 +33,7 @@ from kvclient.errors import (
     without_frames,
 )
 from kvclient.methods import WATCH
-from kvclient.records import Change, Record
+from kvclient.records import Change, changes_of
 from kvclient.tokens import token_metadata
 
 __all__ = ["WatchBatch", "Watcher"]
@@ -82,14 +82,7 @@ class WatchBatch:
     @property
     def changes(self) -> list[Change]:
         """The events, as the synchronous client gives them."""
-        return [
-            Change(
-                Record.from_message(one.kv),
-                one.type == kv_pb2.Event.DELETE,
-                Record.from_message(one.prev_kv) if one.HasField("prev_kv") else None,
-            )
-            for one in self.events
-        ]
+        return changes_of(self.events)
 
 
 class Watcher:
@@ -135,6 +128,7 @@ class Watcher:
         self._is_closed = False
         self._stack = AsyncExitStack()
         self._stream: Stream | None = None
+        self._new_stream: Stream | None = None
         # Connects and reads.  Only this task uses the stream, so closing only has to end the task.
         self._task: asyncio.Task[WatchBatch | None] | None = None
         self._unawaited_start: asyncio.Future[None] | None = None
@@ -320,11 +314,28 @@ class Watcher:
             await asyncio.sleep(backoff.take_s())
 
     async def _open(self, token: str) -> None:
+        # No variable here may refer to the stream or its channel.  A fork holds up the calls that check the
+        # history, and must be able to free both meanwhile.
+        response = await self._create(token)
+        try:
+            await self._origin.continue_at(self.endpoint, response.header, self.next_revision)
+        except WatchCanceledError:
+            self._is_closed = True
+            raise
+        # Only now, or the answer to ``request_progress`` could arrive before the confirmation.
+        self._stream = self._new_stream
+        self.created = response
+        if self.next_revision == 0:
+            # The watch starts at the revision after the one in this response.
+            self.next_revision = response.header.revision + 1
+
+    async def _create(self, token: str) -> rpc_pb2.WatchResponse:
         channel, self.endpoint = await self._connections.channel(self._stack, drop=self._drop)
         stream: Stream = channel.stream_stream(WATCH.path, WATCH.serialize, WATCH.deserialize)(
             metadata=aio.Metadata(*self._metadata, *token_metadata(token))
         )
         self._stack.callback(stream.cancel)
+        self._new_stream = stream
         request = rpc_pb2.WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision
@@ -347,17 +358,7 @@ class Watcher:
             raise
         if response.canceled or not response.created:
             raise self._cancellation(response)
-        try:
-            await self._origin.continue_at(self.endpoint, response.header, self.next_revision)
-        except WatchCanceledError:
-            self._is_closed = True
-            raise
-        # Only now, or the answer to ``request_progress`` could arrive before the confirmation.
-        self._stream = stream
-        self.created = response
-        if self.next_revision == 0:
-            # The watch starts at the revision after the one in this response.
-            self.next_revision = response.header.revision + 1
+        return response
 
     async def _write(self, stream: Stream, request: rpc_pb2.WatchRequest) -> None:
         try:
@@ -400,7 +401,7 @@ class Watcher:
         )
 
     async def _drop(self) -> None:
-        self._stream = None
+        self._stream = self._new_stream = None
         stack, self._stack = self._stack, AsyncExitStack()
         await stack.aclose()
 

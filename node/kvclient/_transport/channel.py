@@ -180,6 +180,7 @@ class Connection:
                 await channel.close()
                 raise ClientClosedError
             self._channel = channel
+            FORKS.channels.add(channel)
             if not self._gate.is_guarded:
                 FORKS.unguarded.add(channel)
             return channel
@@ -311,6 +312,7 @@ async def call_once(
 async def _close(channel: aio.Channel | None) -> None:
     if channel is not None and not FORKS.is_broken:
         FORKS.unguarded.discard(channel)
+        FORKS.channels.discard(channel)
         await channel.close()
 
 

@@ -83,6 +83,8 @@ class Connections:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
         self.releases = Releases()
+        #: The lease of each key that this client has registered.
+        self.registered: dict[bytes, int] = {}
         self._starts: set[asyncio.Future[None]] = set()
         latest = None if self._secret is None else self._secret.credentials
         self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
@@ -92,6 +94,15 @@ class Connections:
         ]
         # Other endpoints, named by single calls.  Calls without an endpoint never use them.
         self._others: dict[str, Connection] = {}
+
+    def reopen(self) -> None:
+        if self._connections[0].is_closed and self.reconnects:
+            self.reset()
+
+    @property
+    def has_user(self) -> bool:
+        """Whether the cluster may know this client by a login or a certificate."""
+        return bool(self.tokens.known or self._credentials or (self._tls and self._tls.cert_file))
 
     @property
     def endpoints(self) -> list[str]:

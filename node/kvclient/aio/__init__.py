@@ -6,6 +6,7 @@ from functools import partial
 from typing import overload
 
 from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, refusing
+from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.election import Election
 from kvclient._recipes.lock import Mutex
 from kvclient._recipes.mirror import Mirror
@@ -23,7 +24,6 @@ from kvclient._services.cluster import ClusterCalls
 from kvclient._services.history import HistoryCalls, When
 from kvclient._services.maintenance import MaintenanceCalls
 from kvclient._services.quotas import QuotaCalls
-from kvclient._services.receipts import RECEIPTS
 from kvclient._services.watch import WatchBatch, Watcher
 from kvclient._transport.connection import Connections
 from kvclient.aio._view import View
@@ -76,12 +76,11 @@ class Client(client.Client):
         self, start: str | bytes, *, limit: int = 0, revision: int = 0, at: When | None = None
     ) -> list[Record]:
         """Return all records whose keys begin with ``start``, in key order."""
-        response = await self.range(prefix(start), limit=limit, revision=revision, at=at)
-        return [Record.from_message(message) for message in response.kvs]
+        return await self._list(prefix(start), limit=limit, revision=revision, at=at)
 
     async def delete_prefix(self, start: str | bytes) -> int:
         """Delete all keys that begin with ``start``; return how many there were."""
-        return (await self.delete(prefix(start))).deleted
+        return await self._delete_prefix(start)
 
     async def revision_at(self, when: When) -> int:
         """Return the revision at the start of the second of ``when``."""
@@ -120,6 +119,7 @@ class Client(client.Client):
         *,
         timeout_s: float = ...,
         receipts: str | None = ...,
+        ttl_s: int | None = ...,
     ) -> Record: ...
     @overload
     async def update(
@@ -129,6 +129,7 @@ class Client(client.Client):
         *,
         timeout_s: float = ...,
         receipts: str | None = ...,
+        ttl_s: int | None = ...,
     ) -> Record | None: ...
     async def update(
         self,
@@ -137,16 +138,18 @@ class Client(client.Client):
         *,
         timeout_s: float = UPDATE_TIMEOUT_S,
         receipts: str | None = RECEIPTS,
+        ttl_s: int | None = None,
     ) -> Record | None:
         """Like `kvclient.sync.Client.update`.  ``function`` may be a coroutine function."""
         check_callback("function", function)
         name = as_text(as_bytes(key))
+        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}  # A subclass's update_many may not know it.
 
         async def change(old: Records) -> NewValues:
             value = function(old[name])
             return {name: await value if isinstance(value, Awaitable) else value}
 
-        return (await self.update_many([name], change, timeout_s=timeout_s, receipts=receipts))[name]
+        return (await self.update_many([name], change, timeout_s=timeout_s, receipts=receipts, **ttl))[name]
 
     async def update_many(
         self,
@@ -155,13 +158,17 @@ class Client(client.Client):
         *,
         timeout_s: float = UPDATE_TIMEOUT_S,
         receipts: str | None = RECEIPTS,
+        ttl_s: int | None = None,
     ) -> Records:
         """Like `kvclient.sync.Client.update_many`."""
         check_callback("function", function)
-        update, records = Update(self, keys, timeout_s, receipts), None
-        while records is None:
-            values = function(await update.read())
-            records = await update.write(await values if isinstance(values, Awaitable) else values)
+        update, records = Update(self, keys, timeout_s, receipts, ttl_s), None
+        try:
+            while records is None:
+                values = function(await update.read())
+                records = await update.write(await values if isinstance(values, Awaitable) else values)
+        finally:
+            await update.close()
         return records
 
     def view(

@@ -14,7 +14,7 @@ __all__ = ["View"]
 
 
 class View:
-    """Like `kvclient.sync.View`.  ``async with`` starts it, and ``async for`` yields its states."""
+    """Like `kvclient.sync.View`.  ``async with`` or ``start`` starts it.  ``async for`` yields states."""
 
     def __init__(
         self, new_tracker: Callable[[], Tracker], callback: Callable[[State], object] | None
@@ -38,16 +38,23 @@ class View:
     async def close(self) -> None:
         calling, self._calling = self._calling, None
         await self._tracker.close()
-        if calling and calling is not asyncio.current_task():
+        if calling and not calling.done() and calling is not asyncio.current_task():
             await asyncio.wait([calling])
 
-    async def __aenter__(self) -> Self:
+    async def start(self) -> Self:
+        """Read the keys and follow them, unless the view does so already."""
         if self._tracker.is_closed:
-            self._tracker = self._new_tracker()
+            self._tracker, self._calling = self._new_tracker(), None
         await self._tracker.start()
         if self._callback is not None and self._calling is None:
-            self._calling = in_background(self._call(self._callback))
+            self._calling = in_background(_call(self._tracker, self._callback))
         return self
+
+    def __contains__(self, name: object) -> bool:
+        return name in self.state
+
+    async def __aenter__(self) -> Self:
+        return await self.start()
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
@@ -57,11 +64,13 @@ class View:
         while (state := await tracker.news(state)) is not None:
             yield state
 
-    async def _call(self, callback: Callable[[State], object]) -> None:
-        async for state in self:
-            await notify_async(callback, state)
-
     def _started(self) -> Tracker:
         if not self._tracker.state.revision:
-            raise RuntimeError("the view has not read its keys yet: use `async with`")
+            raise RuntimeError("the view has not read its keys yet: use `async with`, or await start()")
         return self._tracker
+
+
+async def _call(tracker: Tracker, callback: Callable[[State], object]) -> None:
+    state = None
+    while (state := await tracker.news(state, raises=False)) is not None:
+        await notify_async(callback, state)

@@ -17,6 +17,7 @@ from typing import Self, overload
 from kvnode.pb import rpc_pb2
 
 from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, check_watch, refusing
+from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.registration import REGISTRATION_TTL_S
 from kvclient._recipes.registration import Registration as AsyncRegistration
 from kvclient._recipes.session import DEFAULT_TTL_S
@@ -28,7 +29,6 @@ from kvclient._services import client as asynchronous
 from kvclient._services.callbacks import check_callback
 from kvclient._services.changes import OnChange
 from kvclient._services.history import When
-from kvclient._services.receipts import RECEIPTS
 from kvclient._transport.connection import ConnectionOptions
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT
 from kvclient._transport.environment import FollowedSecret, client_from_env
@@ -93,11 +93,17 @@ class Client:
     def _follow(self, secret: FollowedSecret) -> None:
         self._client._follow(secret)
 
+    def start(self) -> Self:
+        """Make a closed client usable again, as ``with`` does.  A new client needs no start."""
+        self._thread.reopen()
+        return self
+
     def close(self) -> None:
         """Close all connections.  In other threads, watches end and calls raise `ClientClosedError`."""
         self._thread.stop()
 
     def __enter__(self) -> Self:
+        self._thread.reopen()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -112,8 +118,7 @@ class Client:
         self, start: str | bytes, *, limit: int = 0, revision: int = 0, at: When | None = None
     ) -> list[Record]:
         """Return all records whose keys begin with ``start``, in key order."""
-        response = self._thread.run(self._client.range(prefix(start), limit=limit, revision=revision, at=at))
-        return [Record.from_message(message) for message in response.kvs]
+        return self._thread.run(self._client._list(prefix(start), limit=limit, revision=revision, at=at))
 
     def get_range(
         self,
@@ -195,7 +200,7 @@ class Client:
 
     def delete_prefix(self, start: str | bytes) -> int:
         """Delete all keys that begin with ``start``; return how many there were."""
-        return self._thread.run(self._client.delete(prefix(start))).deleted
+        return self._thread.run(self._client._delete_prefix(start))
 
     def get_and_put(
         self,
@@ -220,6 +225,7 @@ class Client:
         *,
         timeout_s: float = ...,
         receipts: str | None = ...,
+        ttl_s: int | None = ...,
     ) -> Record: ...
     @overload
     def update(
@@ -229,6 +235,7 @@ class Client:
         *,
         timeout_s: float = ...,
         receipts: str | None = ...,
+        ttl_s: int | None = ...,
     ) -> Record | None: ...
     def update(
         self,
@@ -237,6 +244,7 @@ class Client:
         *,
         timeout_s: float = UPDATE_TIMEOUT_S,
         receipts: str | None = RECEIPTS,
+        ttl_s: int | None = None,
     ) -> Record | None:
         """Replace a value atomically with ``function(record)``, and return the new record.
 
@@ -246,14 +254,16 @@ class Client:
         Args:
             function: Gets the record, or None if there is none.  Returns the new value, ``DELETE``, or None
                 to change nothing.  It is called again if somebody else writes the key first.
-            timeout_s: How long to repeat after conflicts, and how long to ask after a lost answer.
+            timeout_s: How long to queue and to repeat after conflicts, and to ask after a lost answer.
             receipts: The prefix of an expiring key that the update also writes, to find out what happened
-                after a lost answer.  It writes none with None, or if the user may not write the default.
+                after a lost answer.  None writes none.  The default moves into the user's prefix if it must.
+            ttl_s: If the update creates the key, it is deleted after this time.
         """
         check_callback("function", function, can_await=False)
         name = as_text(as_bytes(key))
+        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}  # A subclass's update_many may not know it.
         records = self.update_many(
-            [name], lambda old: {name: function(old[name])}, timeout_s=timeout_s, receipts=receipts
+            [name], lambda old: {name: function(old[name])}, timeout_s=timeout_s, receipts=receipts, **ttl
         )
         return records[name]
 
@@ -264,16 +274,21 @@ class Client:
         *,
         timeout_s: float = UPDATE_TIMEOUT_S,
         receipts: str | None = RECEIPTS,
+        ttl_s: int | None = None,
     ) -> Records:
         """Like ``update``, for several keys in one transaction.
 
         ``function`` gets a dict with a record or None for each key, and returns a dict of the new values.
         """
         check_callback("function", function, can_await=False)
-        update, records = Update(self._client, keys, timeout_s, receipts), None
-        while records is None:
-            values = function(self._thread.run(update.read()))
-            records = self._thread.run(update.write(values))
+        update, records = Update(self._client, keys, timeout_s, receipts, ttl_s), None
+        try:
+            while records is None:
+                values = function(self._thread.run(update.read()))
+                records = self._thread.run(update.write(values))
+        except BaseException:
+            self._thread.run_later(update.close)
+            raise
         return records
 
     def txn(
@@ -337,7 +352,10 @@ class Client:
     def registration(
         self, key: str | bytes, value: str | bytes, *, ttl_s: int = REGISTRATION_TTL_S
     ) -> Registration:
-        """Return a key that exists during a ``with`` block, and for ``ttl_s`` after this process dies."""
+        """Return a key that exists during a ``with`` block, or from ``start`` to ``close``.
+
+        If this process dies, the key goes after ``ttl_s``.
+        """
         return Registration(self._thread, partial(AsyncRegistration, self._client, key, value, ttl_s))
 
     @also_named(ttl="ttl_s")

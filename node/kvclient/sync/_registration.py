@@ -1,7 +1,8 @@
 """The registration of the synchronous client."""
 
+import atexit
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Self
 
@@ -13,15 +14,18 @@ __all__ = ["Registration"]
 
 
 class Registration:
-    """A key that exists during a ``with`` block.  If it expires or is deleted, the client writes it again.
+    """A key that exists while its owner runs.  If it expires or is deleted, the client writes it again.
+
+        with kv.registration("web/a", "10.0.0.1:80"):
+            serve()
 
     Change its value with ``update`` or ``put``.  If another process registers the same key, the later one
-    has it until it ends.  After a fork, the registration stays with the parent.
+    has it until it ends.  After a fork, it stays with the parent, unless the child starts it too.
     """
 
     def __init__(self, runner: Runner, new: Callable[[], _registration.Registration]) -> None:
         self._runner, self._new, self._inner = runner, new, new()
-        #: The process that is in the block.
+        #: The process that has started it.
         self._pid = 0
 
     @property
@@ -29,21 +33,37 @@ class Registration:
         """Whether this process has the key, as far as it knows.  This sends no request."""
         return self._pid == os.getpid() and self._inner.is_registered
 
-    def __enter__(self) -> Self:
+    def start(self) -> Self:
+        """Write the key, and keep it until the registration or its client is closed, or Python exits."""
+        self._runner.run(self._begin(_registration.Registration.start))
+        atexit.unregister(self.close)
+        atexit.register(self.close)
+        return self
+
+    def close(self) -> None:
+        """Delete the key."""
         if self._pid == os.getpid():
-            raise RuntimeError("this registration is in use already")
-        self._pid, self._inner = os.getpid(), self._new()
-        self._runner.hold(self)
+            inner, self._pid = self._inner, 0
+            atexit.unregister(self.close)
+            self._runner.let_go(self)
+            with suppress(ClientClosedError):  # Then the key expires.
+                self._runner.run(inner.close())
+
+    def __enter__(self) -> Self:
         try:
-            self._runner.run(self._inner.__aenter__())
-        except BaseException:  # Ctrl-C may come just after the key was written.
-            self.__exit__()
+            self._runner.run(self._begin(_registration.Registration.__aenter__))
+        except BaseException as error:
+            if not isinstance(error, RuntimeError):  # Ctrl-C may come just after the key was written.
+                self.close()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._pid == os.getpid():
-            self._pid = 0
-            self._runner.let_go(self)
-            with suppress(ClientClosedError):  # Then the key expires.
-                self._runner.run(self._inner.__aexit__())
+        self.close()
+
+    async def _begin(self, start: Callable[[_registration.Registration], Awaitable[object]]) -> None:
+        if self._pid != os.getpid():
+            self._inner._is_unused = False
+            self._inner, self._pid = self._new(), os.getpid()
+        await start(self._inner)
+        self._runner.hold(self)

@@ -12,7 +12,7 @@ from kvclient._base.real_time import monotonic
 from kvclient._recipes.state import State
 from kvclient._recipes.tracker import Tracker
 from kvclient._services.callbacks import notify
-from kvclient.errors import ClientClosedError, KvClientError
+from kvclient.errors import ClientClosedError, ForkError, KvClientError
 from kvclient.sync.runner import Runner
 
 __all__ = ["View"]
@@ -23,6 +23,9 @@ class View:
 
     Iteration yields the present `State`, and another whenever the keys or ``is_stale`` have changed.  A slow
     loop skips to the newest state.  It ends when the view or its client is closed.
+
+        settings = kv.view("settings/")
+        print(settings.state.text("color", "blue"))
     """
 
     def __init__(
@@ -31,14 +34,12 @@ class View:
         new_tracker: Callable[[State | None], Tracker],
         callback: Callable[[State], object] | None,
     ) -> None:
-        self._runner, self._new_tracker = runner, new_tracker
-        #: By process, because a forked child needs its own.
-        self._trackers: dict[int, Tracker] = {}
+        self._runner, self._new_tracker, self._callback = runner, new_tracker, callback
+        self._current = new_tracker(None)
+        #: The process of that tracker, and the last one in which a tracker has read its keys.
+        self._pid = self._started_pid = os.getpid()
         self._calling: threading.Thread | None = None
-        self._start(None)
-        if callback is not None:
-            self._calling = threading.Thread(target=self._call, args=[callback], daemon=True)
-            self._calling.start()
+        self.start()
 
     @property
     def state(self) -> State:
@@ -69,40 +70,64 @@ class View:
             if left_s is not None and left_s <= 0:
                 raise TimeoutError("the view did not meet the condition within timeout_s")
 
+    def start(self) -> Self:
+        """Follow the keys again after ``close``.  In a forked child, also run the callback there."""
+        self._runner.run(self._start(is_explicit=True))
+        return self
+
     def close(self) -> None:
         """Stop following, from any thread.  This waits for a running callback."""
-        with suppress(ClientClosedError):
-            self._runner.run(self._tracker().close())
+        if self._pid != os.getpid():
+            self._replace_tracker(is_closed=True)
+        with suppress(ClientClosedError, ForkError):
+            self._runner.run(self._current.close())
         if self._calling and self._calling is not threading.current_thread():
             self._calling.join()
 
     def __enter__(self) -> Self:
-        return self
+        return self.start() if self._current.is_closed else self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def __del__(self) -> None:
-        if tracker := self._trackers.get(os.getpid()):
-            self._runner.run_later(tracker.close)
+        if getattr(self, "_pid", 0) == os.getpid():
+            self._runner.run_later(self._current.close)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self.state
 
     def __iter__(self) -> Iterator[State]:
-        state = None
         with suppress(ClientClosedError):
+            state = None
             while (state := self._runner.run(self._tracker().news(state))) is not None:
                 yield state
 
-    def _call(self, callback: Callable[[State], object]) -> None:
-        for state in self:
-            notify(callback, state)
+    def _call(self, tracker: Tracker, callback: Callable[[State], object]) -> None:
+        with suppress(ClientClosedError):
+            state = None
+            while (state := self._runner.run(tracker.news(state, raises=False))) is not None:
+                notify(callback, state)
 
     def _tracker(self) -> Tracker:
-        return self._trackers.get(os.getpid()) or self._start([*self._trackers.values()][-1])
+        if self._started_pid != os.getpid() and not self._current.is_closed:
+            self._runner.run(self._start(is_explicit=False))
+        return self._current
 
-    def _start(self, inherited: Tracker | None) -> Tracker:
-        new = self._new_tracker(inherited.state if inherited else None)
-        new.is_closed = bool(inherited and inherited.is_closed)
-        tracker = self._trackers.setdefault(os.getpid(), new)
-        if not tracker.is_closed:
-            self._runner.run(tracker.start())
-        return tracker
+    def _replace_tracker(self, *, is_closed: bool) -> None:
+        """Replace a tracker that is closed, or the parent's.  The new one begins with its keys."""
+        tracker = self._new_tracker(self._current.state)
+        tracker.is_closed = is_closed
+        self._current, self._pid, self._calling = tracker, os.getpid(), None
+
+    async def _start(self, *, is_explicit: bool) -> None:
+        """This runs in the client's thread, so several callers share one tracker."""
+        if self._pid != os.getpid() or (is_explicit and self._current.is_closed):
+            self._replace_tracker(is_closed=False)
+        tracker = self._current
+        await tracker.start()
+        self._started_pid = self._pid
+        if is_explicit and self._callback is not None and self._calling is None:
+            calling = threading.Thread(target=self._call, args=[tracker, self._callback], daemon=True)
+            calling.start()
+            self._calling = calling

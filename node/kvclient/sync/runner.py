@@ -38,6 +38,7 @@ class Runner:
         self._connections = connections
         self._thread: _Thread | None = None
         self._is_stopped = False
+        self.restarts = 0
 
     @property
     def has_started(self) -> bool:
@@ -88,21 +89,33 @@ class Runner:
                 if runner is self:
                     self.let_go(holder)
 
+    def reopen(self) -> None:
+        """Undo ``stop``.  The next call starts a new thread."""
+        if self._is_stopped:
+            if thread := self._own_thread():
+                thread.stop()  # Another thread's ``stop`` may not have finished.
+            with FORKS.lock:
+                if self._is_stopped:
+                    self._thread, self._is_stopped = None, False
+                    self.restarts += 1
+
     def _own_thread(self) -> "_Thread | None":
         thread = self._thread
         return thread if thread is not None and thread.pid == os.getpid() else None
 
     def _start(self) -> "_Thread":
+        if not self._is_stopped:
+            FORKS.check()
         with FORKS.lock:
             if self._is_stopped:
                 raise ClientClosedError
-            FORKS.check()
             thread = self._own_thread()
             if thread is None:
                 self._connections.reset()
                 self._connections.gate.is_guarded = True
                 thread = self._thread = _Thread(self._connections)
-                weakref.finalize(self, thread.stop_later).atexit = False
+                thread.finalizer = weakref.finalize(self, thread.stop_later)
+                thread.finalizer.atexit = False
             return thread
 
 
@@ -140,6 +153,7 @@ class _Thread:
 
     def __init__(self, connections: Connections) -> None:
         self.pid = os.getpid()
+        self.finalizer: weakref.finalize[[], Runner] | None = None
         self._connections = connections
         self._runner = asyncio.Runner(loop_factory=_Loop)
         self._loop = self._runner.get_loop()
@@ -188,6 +202,8 @@ class _Thread:
             if not self._is_stopped:
                 self.stop_later()
         self._thread.join()
+        if self.finalizer:
+            self.finalizer.detach()
 
     def stop_later(self) -> None:
         if self.pid == os.getpid():

@@ -10,7 +10,7 @@ from kvclient._services.callbacks import notify
 from kvclient._services.changes import NOT_ITERABLE, OnChange, log_failure
 from kvclient._services.watch import Watcher
 from kvclient._transport.forking import FORKS
-from kvclient.errors import ClientClosedError, KvClientError
+from kvclient.errors import ClientClosedError, KvClientError, as_client_error
 from kvclient.records import Change
 from kvclient.sync.runner import Runner
 
@@ -35,6 +35,8 @@ class Watch:
         self._is_closed = False
         self._calling: threading.Thread | None = None
         self.error: KvClientError | None = None
+        self._failure: Exception | None = None
+        self._restarts = thread.restarts
         thread.run(watcher.__aenter__())
         if callback is not None:
             self._calling = threading.Thread(target=self._call, args=[callback], daemon=True)
@@ -47,8 +49,8 @@ class Watch:
             self._thread.run(self._own_watcher().close())
         if self._calling and self._calling is not threading.current_thread():
             self._calling.join()
-        if self.error:
-            raise self.error
+        if self._failure:
+            raise self._failure
 
     def __enter__(self) -> Self:
         return self
@@ -57,7 +59,7 @@ class Watch:
         self.close()
 
     def __del__(self) -> None:
-        if self._pid == os.getpid():
+        if self._pid == os.getpid() and self._restarts == self._thread.restarts:
             self._thread.run_later(self._watcher.close)
 
     def __iter__(self) -> Self:
@@ -80,11 +82,13 @@ class Watch:
             for change in self:
                 if not self._is_closed:
                     notify(callback, change)
-        except KvClientError as error:
-            self.error = error
+        except Exception as error:
+            self._failure, self.error = error, as_client_error(error)
             log_failure(error)
 
     def _own_watcher(self) -> Watcher:
+        if self._restarts != self._thread.restarts:
+            raise ClientClosedError
         if self._pid != os.getpid():
             FORKS.check()
             self._pid, self._watcher = os.getpid(), self._watcher.continued()

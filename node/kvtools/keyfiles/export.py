@@ -6,6 +6,7 @@ from contextlib import aclosing
 from json.encoder import encode_basestring
 from typing import Final
 
+from kvclient._base.receipt_keys import is_hidden_receipt
 from kvclient._services.client import Client
 from kvclient.keys import prefix as prefix_range
 from kvnode.pb.kv_pb2 import KeyValue
@@ -46,14 +47,15 @@ async def export_keys(
     Args:
         revision: 0 means the present one.
         on_progress: Called with the number of keys so far.
-        includes: Chooses the keys.
+        includes: Chooses the keys.  The receipts of updates are left out, unless the prefix names them.
         is_nested: Leave out the prefix, and nest the rest.  This keeps all keys in memory.
     """
     encoder = NestingEncoder(file_format, prefix) if is_nested else Encoder(file_format)
     revision = revision or await present_revision(client, prefix)
     async with aclosing(read_prefix(client, prefix, revision)) as pages:
         async for page in pages:
-            yield encoder.encode(filter(includes, page.kvs) if includes else page.kvs)
+            pairs = (pair for pair in page.kvs if not (pair.lease and is_hidden_receipt(pair.key, prefix)))
+            yield encoder.encode(filter(includes, pairs) if includes else pairs)
             if on_progress:
                 on_progress(encoder.count)
     yield encoder.end()

@@ -5,7 +5,8 @@ when the last channel and the last call have been freed.  So before a fork, sync
 calls and close their channels.  Afterwards both processes connect again, and watches and leases continue.
 
 An asynchronous client can't do that, because its event loop doesn't run while its program forks.  If one is
-connected, calls in the child raise `ForkError`.
+connected, calls in the child raise `ForkError`.  So they do if C code forks a connected process without
+running Python's hooks, as uWSGI does by default.
 """
 
 import concurrent.futures.thread  # noqa: F401 - see the end of the file
@@ -55,44 +56,63 @@ class _Forks:
         self.threads: set[Pausable] = set()
         #: The open channels of asynchronous clients.
         self.unguarded: WeakSet[object] = WeakSet()
+        #: Those of all clients.
+        self.channels: WeakSet[object] = WeakSet()
         self.has_connected = False
-        #: Whether this process can't use grpc.
-        self.is_broken = False
-        self._breaks_child = False
+        self._pid = os.getpid()
+        self._noticing = threading.RLock()
+        self._is_broken = self._skipped_hooks = False
+        #: None unless `before` has prepared the fork.
+        self._breaks_child: bool | None = None
         self._patience_s = _PATIENCE_S
         self._paused = ExitStack()
         # A child must never free its parent's event loops: that would unregister the parent's sockets.
         self._inherited: list[object] = []
 
+    @property
+    def is_broken(self) -> bool:
+        """Whether this process can't use grpc."""
+        if self._pid != os.getpid():
+            with self._noticing:
+                if self._pid != os.getpid():
+                    self.in_child()
+        return self._is_broken
+
     def check(self) -> None:
         """Raise `ForkError` if this process can't use grpc."""
         if self.is_broken:
-            raise ForkError
+            raise ForkError(skipped_hooks=self._skipped_hooks)
 
     def before(self) -> None:
+        is_broken = self.is_broken  # This first notices an earlier fork without hooks.
         self.lock.acquire()
         self._breaks_child = True  # in case Ctrl-C interrupts the rest
         threads = list(self.threads)
         for thread in threads:
             self._paused.callback(thread.resume)
-        if self.has_connected and not self.unguarded and not self.is_broken:
+        if self.has_connected and not self.unguarded and not is_broken:
             for thread in threads:
                 thread.disconnect()
             self._wait_for_grpc()
         for thread in threads:
             thread.freeze()
-        self._breaks_child = self.is_broken or bool(self.unguarded) or _is_polling()
+        self._breaks_child = is_broken or bool(self.unguarded) or _is_polling()
 
     def in_parent(self) -> None:
+        self._breaks_child = None
         try:
             self._paused.close()
         finally:
             self.lock.release()
 
     def in_child(self) -> None:
+        if self._breaks_child is not None:
+            self._is_broken = self._breaks_child
+        elif self.channels or _is_polling():
+            self._is_broken = self._skipped_hooks = True
         self._inherited.append(self.threads)
         self.lock, self.threads, self._paused = threading.RLock(), set(), ExitStack()
-        self.is_broken = self._breaks_child
+        self._pid, self._breaks_child = os.getpid(), None
 
     def _wait_for_grpc(self) -> None:
         pause_s = _COLLECT_AFTER_S

@@ -1,0 +1,60 @@
+"""Lets the updates of one client take turns by key.
+
+This only spares them conflicts with each other.  An update that goes out of turn is still atomic.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Collection
+from contextlib import suppress
+from typing import TypeAlias
+
+__all__ = ["Queues", "Turn"]
+
+Queues: TypeAlias = dict[str, OrderedDict["Turn", None]]
+
+
+class Turn:
+    """A place in the queues of some keys.  It joins all of them at once, so turns can't deadlock."""
+
+    def __init__(self, queues: Queues, keys: Collection[str]) -> None:
+        self._queues, self._keys = queues, keys
+        self._is_queued = False
+        self._may_go = asyncio.Event()
+
+    async def wait(self, timeout_s: float) -> None:
+        """Return when this turn is the first for all its keys, or after the timeout."""
+        self._is_queued = True
+        for key in self._keys:
+            self._queues.setdefault(key, OrderedDict())[self] = None
+        if not self._is_first():
+            self._may_go.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self._may_go.wait()
+
+    @property
+    def is_held(self) -> bool:
+        return self._is_queued and self._is_first()
+
+    def leave(self) -> None:
+        if not self._is_queued:
+            return
+        self._is_queued = False
+        for key in self._keys:
+            queue = self._queues[key]
+            del queue[self]
+            if not queue:
+                del self._queues[key]
+            elif (following := next(iter(queue)))._is_first():
+                following._may_go.set()
+
+    def wake_all(self) -> None:
+        """In an outage, the others would otherwise wait for their timeouts one after the other."""
+        if self.is_held:
+            for key in self._keys:
+                for turn in self._queues[key]:
+                    turn._may_go.set()
+
+    def _is_first(self) -> bool:
+        return all(next(iter(self._queues[key])) is self for key in self._keys)

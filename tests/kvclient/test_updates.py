@@ -1,0 +1,178 @@
+"""How updates take turns, and where their receipts go."""
+
+import asyncio
+import itertools
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from kvclient import Credentials, KvClientError, NoSpaceError, PermissionDeniedError, aio, methods, sync
+from kvnode.pb.rpc_pb2 import NOSPACE, AlarmRequest
+from kvtest.commands import call_kvctl
+from kvtest.faulty_relay import FaultyRelay
+from kvtest.processes import PATIENT_FLAGS, ClusterProcesses
+from kvtest.waiting import DEADLINE_S
+
+
+def plus_one(old):
+    return str(int(old.text) + 1 if old else 1)
+
+
+@pytest.fixture
+def kv(single):
+    with sync.Client(single.endpoints) as client:
+        yield client
+
+
+@pytest.fixture
+def long_turns(monkeypatch):
+    monkeypatch.setattr("kvclient._recipes.update._MAX_TURN_S", DEADLINE_S)
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory):
+    """The user u may write the key `lone` and three prefixes."""
+    flags = PATIENT_FLAGS | {"bcrypt-cost": "4"}
+    with ClusterProcesses(tmp_path_factory.mktemp("secured"), flags=flags) as cluster:
+        lines = "user add root:x,user grant-role root root,user add u:x,role add r,user grant-role u r"
+        keys = ("/shop/ --prefix", "cut- --prefix", "own/ --prefix", "lone")
+        for line in (
+            *lines.split(","),
+            *(f"role grant-permission r readwrite {key}" for key in keys),
+            "auth enable",
+        ):
+            assert call_kvctl(cluster.endpoints, *line.split()).code == 0
+        yield cluster
+
+
+@pytest.fixture
+def user(secured):
+    with sync.Client(secured.endpoints, credentials=Credentials("u", "x")) as client:
+        yield client
+
+
+async def test_tasks_need_one_try_each_and_share_a_receipt(client, space, long_turns):
+    tries = []
+
+    async def change(old):
+        tries.append(old)
+        await asyncio.sleep(0)
+        return {key: plus_one(record) for key, record in old.items()}
+
+    keys = [space + "a", space + "b"]
+    updates = (client.update_many(keys[::step], change, receipts=space + "r/") for step in (1, -1) * 25)
+    await asyncio.gather(*updates)
+    assert (len(tries), (await client.get(keys[0])).text, await client.count_prefix(space)) == (50, "50", 3)
+
+
+def test_threads_need_one_try_each_also_if_functions_raise(kv, space, long_turns):
+    tries = itertools.count()
+
+    def change(old):
+        if next(tries) % 2:
+            raise LookupError
+        return plus_one(old)
+
+    with ThreadPoolExecutor(10) as threads:
+        for _ in range(40):
+            threads.submit(kv.update, space, change, receipts=space + "r/")
+    assert (next(tries), kv.get(space).text, kv.count_prefix(space + "r/")) == (40, "20", 1)
+
+
+def test_a_function_may_wait_for_another_update_of_its_key(kv, space):
+    both = threading.Barrier(2, timeout=DEADLINE_S)
+
+    def change(old):
+        if not old:
+            both.wait()
+        return plus_one(old)
+
+    with ThreadPoolExecutor() as threads:
+        assert {record.text for record in threads.map(kv.update, [space] * 2, [change] * 2)} == {"1", "2"}
+
+
+async def test_cancelled_updates_leave_the_queue_and_no_more_receipts(client, space, long_turns):
+    for turns in range(20):
+        tasks = [asyncio.create_task(client.update(space, plus_one, receipts=space + "r/")) for _ in "12"]
+        for _ in range(turns * 5):
+            await asyncio.sleep(0)
+        for task in tasks:
+            task.cancel()
+        await client.update(space, plus_one, receipts=space + "r/", timeout_s=3600)
+    assert await client.count_prefix(space + "r/") == 1
+
+
+def test_only_a_new_key_gets_the_ttl(kv, space):
+    first = kv.update(space, plus_one, ttl_s=600)
+    assert first == kv.get(space)
+    assert 0 != first.lease_id == kv.update(space, plus_one, ttl_s=5).lease_id == kv.get(space).lease_id
+    kv.put(space, "1")
+    assert kv.update(space, plus_one, ttl_s=5).lease_id == kv.get(space).lease_id == 0
+    with pytest.raises(ValueError, match="at least 1 second"):
+        kv.update(space, plus_one, ttl_s=0)
+
+
+def test_the_largest_transaction_needs_no_room_for_a_receipt(kv, space):
+    kv.update_many([f"{space}{number}" for number in range(128)], lambda old: dict.fromkeys(old, ""))
+    assert kv.count_prefix(space) == 128
+
+
+async def test_an_update_works_at_a_quota_and_deletes_from_a_full_store(tmp_path):
+    with ClusterProcesses(tmp_path) as cluster:
+        async with aio.Client(cluster.endpoints) as old, aio.Client(cluster.endpoints) as new:
+            await old.quotas.set("q/", max_keys=2)
+            await old.update_many(["q/a", "q/b"], lambda found: dict.fromkeys(found, ""), receipts="q/r/")
+            await old.call(
+                methods.ALARM, AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=NOSPACE)
+            )
+            for client, key in (old, "q/a"), (new, "q/b"):
+                assert await client.update(key, lambda _: None)
+                with pytest.raises(NoSpaceError):
+                    await client.update(key, lambda _: "more")
+                assert await client.update(key, lambda _: aio.DELETE) is await client.get(key) is None
+
+
+def test_views_and_exports_have_receipts_only_if_asked_for(kv, kvctl, space):
+    kv.update(space, plus_one)
+    for prefix in "k", "kvclient-receipts/":
+        with kv.view(prefix) as view:
+            shown = str(list(view.state.values())), str(kvctl("export", prefix).stdout)
+        assert ["kvclient-receipts/" in text for text in shown] == [prefix != "k"] * 2
+
+
+def test_a_user_does_not_see_the_receipts_in_its_prefix(secured, user, caplog):
+    keys = ["/shop/deep/n", "/shop/über"]
+    with user.view("/shop/") as view, user.watch_prefix("/shop/") as changes:
+        records = [user.update(key, plus_one) for key in keys]
+        assert [next(changes).record for _ in keys] == records
+        assert list(view.wait(lambda state: "über" in state).values()) == records
+    assert len(user.get_prefix("/shop/~kvclient-receipts/")) == 1
+    assert user.get_prefix("/shop/") == user.get_prefix("/shop/", limit=2) == records
+    assert user.get_range("/shop/", "/shop/ü", reverse=True, limit=1) == records[:1]
+    exported = json.loads(call_kvctl(secured.endpoints, "--user=u:x", "export", "/shop/").stdout)
+    assert user.get_keys("/shop/") == list(exported) == keys
+    assert (user.count_prefix("/shop/"), user.delete_prefix("/shop/"), caplog.text) == (2, 2, "")
+
+
+def test_a_user_with_one_prefix_survives_each_lost_answer(secured):
+    for number in itertools.count():
+        with (
+            FaultyRelay(secured[0].port, number, "after") as relay,
+            sync.Client(relay.endpoint, credentials=Credentials("u", "x")) as cut,
+        ):
+            assert cut.update("cut-n", plus_one).text == cut.get("cut-n").text == str(number + 1)
+        if not relay.was_reached:
+            break
+
+
+def test_recipes_need_only_their_own_keys(user, caplog):
+    with user.view("own/") as view, user.registration("own/me", ""):
+        user.update("own/n", plus_one, receipts="own/receipts/")
+        view.wait(lambda state: len(state) == 3, timeout_s=DEADLINE_S)
+    assert [user.update("lone", plus_one).text for _ in "12"] == ["1", "2"]
+    assert caplog.text.count("receipts=") == 1
+    with pytest.raises(PermissionDeniedError):
+        user.update("own/n", plus_one, receipts="b/")
+    with pytest.raises(KvClientError, match="permission denied"):
+        user.view("b/")
