@@ -32,6 +32,21 @@ sys.modules[__name__] = module_from_spec(spec)
 spec.loader.exec_module(sys.modules[__name__])
 '''
 
+# PyInstaller doesn't run the loaders.  An entry point leads it to these hooks.
+HOOK_FOLDERS = """import os
+
+
+def folders():
+    return [os.path.dirname(__file__)]
+"""
+HOOK = """import importlib
+import os
+
+
+def pre_find_module_path(api):
+    api.search_dirs = [os.path.dirname(importlib.import_module(api.module_name).__path__[0])]
+"""
+
 
 class BuildIntoFolder(build_py):
     def run(self) -> None:
@@ -44,8 +59,12 @@ class BuildIntoFolder(build_py):
         self.__dict__.pop("data_files", None)  # setuptools has cached their old targets
         super().run()
         self.build_lib = str(top)
+        hooks = top / FOLDER / "_pyinstaller/pre_find_module_path"
+        hooks.mkdir(parents=True)
+        (hooks.parent / "__init__.py").write_text(HOOK_FOLDERS)
         for name in ("kvclient", "kvnode", "kvtools"):
             (top / f"{name}.py").write_text(LOADER)
+            (hooks / f"hook-{name}.py").write_text(HOOK)
         (top / f"{FOLDER}.pth").write_text(f"{FOLDER}\n")  # for type checkers, which don't run the loaders
 
 

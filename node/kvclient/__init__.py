@@ -35,7 +35,8 @@ from typing import TYPE_CHECKING
 
 from kvclient._compat.moved import MovedModules, has_moved
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # PyInstaller follows these imports too.
+    from kvclient._compat import either as _either  # noqa: F401
     from kvclient._recipes.election import Election
     from kvclient._recipes.lock import Mutex
     from kvclient._recipes.mirror import Mirror

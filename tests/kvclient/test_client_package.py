@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+import venv
 from pathlib import Path
 
 import grpc
@@ -38,6 +39,14 @@ def test_the_client_imports_only_what_its_package_installs() -> None:
     assert own == {name for name in CLIENT["tool"]["setuptools"]["packages"] if "-stubs" not in name}
 
 
+def install(tmp_path: Path) -> tuple[Path, Path]:
+    source, site = tmp_path / "node", tmp_path / "site"
+    shutil.copytree(ROOT / "node", source, ignore=shutil.ignore_patterns("__pycache__", "build"))
+    offline = ["--no-index", "--no-deps", "--no-build-isolation", "--no-compile", "--no-cache-dir"]
+    subprocess.run([sys.executable, "-m", "pip", "install", *offline, "--target", site, source], check=True)
+    return source, site
+
+
 def check_types_of_released_paths(packages: Path, folder: Path) -> None:
     stubs = {path.stem for path in (packages / "kvclient-stubs").iterdir()}
     imports = re.findall(r"(?m)^(from kvclient\.(\w+).*)", (ROOT / "tests/released/surface.txt").read_text())
@@ -50,10 +59,7 @@ def check_types_of_released_paths(packages: Path, folder: Path) -> None:
 
 def test_the_installed_client_works_and_shares_no_file_with_the_whole_project(tmp_path: Path) -> None:
     """pip would delete a shared file when it uninstalls the client."""
-    source, site = tmp_path / "node", tmp_path / "site"
-    shutil.copytree(ROOT / "node", source, ignore=shutil.ignore_patterns("__pycache__", "build"))
-    offline = ["--no-index", "--no-deps", "--no-build-isolation", "--no-compile", "--no-cache-dir"]
-    subprocess.run([sys.executable, "-m", "pip", "install", *offline, "--target", site, source], check=True)
+    source, site = install(tmp_path)
     assert (site / f"kvcluster_client-{kvnode.__version__}.dist-info").exists()
     assert (site / "kvcluster_client/kvclient/py.typed").exists()
     assert not {"kvclient", "kvnode"} & {path.name for path in site.iterdir()}
@@ -77,3 +83,22 @@ def test_the_installed_client_works_and_shares_no_file_with_the_whole_project(tm
     for name in ("kvclient", "kvnode"):
         (site / name).symlink_to(source / name)
     assert origins() == {site}
+
+
+@pytest.mark.nightly
+def test_the_client_alone_can_be_frozen(tmp_path: Path, single, space: str) -> None:
+    pytest.importorskip("PyInstaller")
+    install(tmp_path)
+    (tmp_path / "app.py").write_text(f"""if True:
+        import kvclient, kvclient.aio
+        from kvclient.lock import Mutex
+        with kvclient.Client({single.endpoints!r}, timeout_s=60) as kv, kv.view({space!r}):
+            print(kv.update({space!r}, lambda _: "frozen").text, Mutex is kvclient.Mutex)
+    """)
+    # In a new environment, the checkout is not importable.
+    venv.create(tmp_path / "venv", symlinks=True)
+    paths = {"PYTHONPATH": f"{tmp_path / 'site'}:{Path(grpc.__file__).parents[1]}"}
+    command = [tmp_path / "venv/bin/python", "-m", "PyInstaller", "app.py"]
+    subprocess.run(command, cwd=tmp_path, env=os.environ | paths, check=True)
+    shutil.rmtree(tmp_path / "site")
+    assert subprocess.check_output([tmp_path / "dist/app/app"], text=True) == "frozen True\n"
