@@ -21,10 +21,10 @@ def main() -> None:
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     name = os.path.basename(sys.argv[0]).removesuffix(".exe")
-    if name == "etcdctl" and "health" in sys.argv:
-        from kvtools.ctl.probe import probe
+    if "get" in sys.argv or (name == "etcdctl" and "health" in sys.argv):
+        from kvtools.ctl.probe import get, probe
 
-        if (status := probe(sys.argv[1:])) is not None:
+        if (status := (get if "get" in sys.argv else probe)(sys.argv[1:])) is not None:
             os._exit(status)
     from kvtools.ctl.app import run
 

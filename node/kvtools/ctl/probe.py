@@ -1,7 +1,7 @@
-"""``etcdctl endpoint health`` for the probes of containers, which run it every few seconds.
+"""Shortcuts for what probes and scripts run every few seconds: ``etcdctl endpoint health``, and ``get KEY``.
 
-Importing grpc, protobuf, asyncio and click is most of that command's cost.  This module needs none of them.
-It only confirms health and reports timeouts.  For all else, the full command runs and finds the reason.
+Importing grpc, protobuf, asyncio and click is most of their cost.  This module needs none of them.  It only
+confirms health, reports its timeouts, and prints a small value.  For all else, the full command runs.
 """
 
 import os
@@ -14,8 +14,9 @@ from contextlib import contextmanager
 
 from kvtools.ctl.plain_grpc import PlainGrpc, fields
 from kvtools.output.go_text import duration
+from kvtools.output.stdout import flush, write_bytes
 
-__all__ = ["probe"]
+__all__ = ["get", "probe"]
 
 _TEXTS = (
     "endpoints",
@@ -29,6 +30,8 @@ _TEXTS = (
     "write-out",
 )
 _SWITCHES = ("cluster", "insecure-skip-tls-verify")
+# These delay the full command, which asks other members too.
+_GET_TIMEOUTS = {"dial-timeout": "250ms", "command-timeout": "250ms"}
 
 Options = dict[str, str]
 
@@ -37,7 +40,9 @@ def probe(arguments: Sequence[str]) -> int | None:
     """Return the exit status, or None if the full command must run.  Then nothing was printed."""
     endpoints: list[str] = []
     try:
-        options = _options(arguments)
+        words, options = _parsed(arguments, _TEXTS, _SWITCHES)
+        if words != ["endpoint", "health"]:
+            return None
         endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
         if options.get("cluster") == "true":
             with _connected(endpoints[0], options) as member:
@@ -61,8 +66,35 @@ def probe(arguments: Sequence[str]) -> int | None:
     return 0
 
 
-def _options(arguments: Sequence[str]) -> Options:
-    """Raise ValueError unless this is a health check, and all its options are known here."""
+def get(arguments: Sequence[str]) -> int | None:
+    """Like `probe`.  It takes no password, because the full command might have to log in a second time."""
+    try:
+        (command, key), options = _parsed(
+            arguments, ("endpoints", "cacert", "cert", "key"), ("print-value-only",)
+        )
+        endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
+        schemes = {_endpoint(endpoint)[0] for endpoint in endpoints}
+        if command != "get" or ("http" in schemes and options.keys() & {"cacert", "cert", "key"}):
+            return None
+        with _connected(endpoints[0], options | _GET_TIMEOUTS) as member:
+            pairs = fields(member.call("KV/Range", key.encode()), 2)
+        values = [b"".join(fields(pair, 5)) for pair in pairs]
+        if not values and sys.stderr.isatty():
+            return None
+        for value in values:
+            if options.get("print-value-only") != "true":
+                write_bytes(key.encode())
+            write_bytes(value)
+        flush()
+    except (OSError, ValueError, LookupError, OverflowError):
+        return None
+    return 0
+
+
+def _parsed(
+    arguments: Sequence[str], texts: Sequence[str], switches: Sequence[str]
+) -> tuple[list[str], Options]:
+    """Return the words and the options.  Raise ValueError unless all options are known here."""
     given: Options = {}
     words, rest = [], list(arguments)
     while rest:
@@ -73,23 +105,25 @@ def _options(arguments: Sequence[str]) -> Options:
         elif name in given:
             raise ValueError("a repeated option")
         else:
-            given[name] = value if has_value else "true" if name in _SWITCHES else rest.pop(0)
+            given[name] = value if has_value else "true" if name in switches else rest.pop(0)
     options = {
         name.removeprefix(start).lower().replace("_", "-"): value
         for start in ("ETCDCTL_", "KVCTL_")
         for name, value in os.environ.items()
-        if name.startswith(start) and value and name != "ETCDCTL_API"
+        if name.startswith(start)
+        and value
+        and name != "ETCDCTL_API"
+        and not name.endswith("_PRINT_VALUE_ONLY")
     } | given
     if (
-        words != ["endpoint", "health"]
-        or options.keys() - {*_TEXTS, *_SWITCHES}
-        or any(options.get(name, "true") not in ("true", "false") for name in _SWITCHES)
+        options.keys() - {*texts, *switches}
+        or any(options.get(name, "true") not in ("true", "false") for name in switches)
         or options.get("write-out", "simple") not in ("simple", "json")
         or os.environ.get("KVCLUSTER_CREDENTIALS")
         or os.path.isdir("/etc/kvcluster/client")
     ):
-        raise ValueError("not a plain health check")
-    return options
+        raise ValueError("not a plain command")
+    return words, options
 
 
 def _time_to_confirm(endpoint: str, options: Options) -> str:
@@ -101,13 +135,18 @@ def _time_to_confirm(endpoint: str, options: Options) -> str:
     return duration(time.monotonic() - started_s)
 
 
-@contextmanager
-def _connected(endpoint: str, options: Options) -> Iterator[PlainGrpc]:
+def _endpoint(endpoint: str) -> tuple[str | None, str, str, int]:
     if not (parts := re.fullmatch(r"(?:(https?)://)?(([\w.-]+|\[[\w:]+\]):(\d+))/?", endpoint, re.ASCII)):
         raise ValueError("an unusual endpoint")
     scheme, authority, host, port = parts[1], parts[2], parts[3].strip("[]"), int(parts[4])
-    if port > 0xFFFF:
+    if not 0 < port <= 0xFFFF:
         raise ValueError("no port")
+    return scheme, authority, host, port
+
+
+@contextmanager
+def _connected(endpoint: str, options: Options) -> Iterator[PlainGrpc]:
+    scheme, authority, host, port = _endpoint(endpoint)
     has_tls = options.keys() & {"cacert", "cert", "key"} or options.get("insecure-skip-tls-verify") == "true"
     scheme = scheme or ("https" if has_tls else "http")
     with (
