@@ -64,6 +64,9 @@ bench-console: compiled ## measure the console in Chromium, on kvcluster and etc
 bench-recipes: bench-tools ## measure a client's view of 100,000 keys, and a health check beside etcd's
 	$(BIN)/python tests/bench/recipes.py
 
+bench-clients: $(VENV)/.tools ## measure the CPU time of our Python clients beside python-etcd3 and aetcd; ROUNDS=3
+	$(BIN)/python tests/bench/clients.py $(ROUNDS)
+
 bench-clusters: $(VENV)/.installed ## measure an operator that runs 300 clusters with simulated members; CLUSTERS=300
 	$(BIN)/python tests/bench/clusters.py --clusters $(or $(CLUSTERS),300) --all
 

@@ -6,7 +6,7 @@ from typing import Any, Final, TypeVar
 
 from kvclient.errors import without_frames
 
-__all__ = ["Releases", "first_of", "in_background", "isolated", "stop_renewing"]
+__all__ = ["Releases", "first_of", "in_background", "isolated", "result_of", "stop_renewing"]
 
 T = TypeVar("T")
 
@@ -95,6 +95,17 @@ async def isolated(work: Awaitable[T]) -> T:
         raise
     finally:
         del task  # Its error refers to this frame, and the cycle would keep grpc running during a fork.
+
+
+async def result_of(call: Awaitable[T]) -> T:
+    """Like `isolated`, for a unary call that the caller cancels afterwards.  It has a task already."""
+    task = getattr(call, "_call_response", None)
+    if task is None:  # an interceptor's call, or another version of grpc
+        return await isolated(call)
+    done = task.get_loop().create_future()
+    task.add_done_callback(lambda _: done.done() or done.set_result(None))
+    await done
+    return await call
 
 
 def _forget(task: asyncio.Future[Any]) -> None:

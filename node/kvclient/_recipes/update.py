@@ -5,7 +5,6 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from enum import Enum
-from random import SystemRandom
 from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
@@ -47,8 +46,6 @@ Writes: TypeAlias = Mapping[str, bytes | None]
 
 # A function that takes longer loses its turn: it may be waiting for another update of the same key.
 _MAX_TURN_S: Final = 1.0
-# Leaves the program's own sequence of random numbers alone.
-_RANDOM: Final = SystemRandom()
 
 
 class _Shared:
@@ -103,7 +100,8 @@ class Update:
         # would always come too late for a process whose queue never empties.
         if answer is None or self._attempts % 2 or not self._turn.is_held:
             if self._attempts > 1:
-                await asyncio.sleep(_RANDOM.uniform(0, self._backoff.take_s()))
+                # The module random would disturb the program's own sequence.
+                await asyncio.sleep(self._backoff.take_s() * os.urandom(1)[0] / 255)
             await self._turn.wait(self._deadline_s - monotonic())
             with self._preparing():
                 await self._take_receipt()  # The read's revision must include its last use.

@@ -176,7 +176,7 @@ class LeaseKeeper:
         error = None if task.cancelled() else task.exception()
         if isinstance(error, KvClientError):
             return error
-        raise RuntimeError("the keeper was closed") from error
+        raise error or RuntimeError("the keeper was closed")
 
     async def __aenter__(self) -> Self:
         self._start_renewing(inf)

@@ -1,7 +1,6 @@
 """Maintenance of single members: status, snapshots, hashes, alarms, leadership."""
 
 import asyncio
-import hashlib
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -164,6 +163,8 @@ class MaintenanceCalls:
             SnapshotDamagedError: The checksum is wrong, or the stream ended before it.
             KvClientError: The member failed, or sent nothing for ``stall_timeout_s``.
         """
+        import hashlib  # slow to import, and few programs need it
+
         digest = hashlib.sha256()
         wanted = one_of("file_format", file_format, _FORMATS)
         async with AsyncExitStack() as stack:

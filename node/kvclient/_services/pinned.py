@@ -46,6 +46,10 @@ class _Once(Connection):
     has_connected = is_lost = False
     cause = ""
 
+    @property
+    def is_ready(self) -> bool:
+        return not self.is_lost and super().is_ready
+
     async def connect(self) -> None:
         async with self.use():
             self.has_connected = True

@@ -2,10 +2,10 @@
 
 import asyncio
 import os
-from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -14,7 +14,7 @@ from grpc import aio
 from kvnode.pb import rpc_pb2
 
 from kvclient._base.real_time import may_be_faked
-from kvclient._base.tasks import isolated
+from kvclient._base.tasks import result_of
 from kvclient._transport.endpoints import Endpoint, Tunnel
 from kvclient._transport.forking import FORKS, check_real_threads
 from kvclient._transport.forking.gate import DropStream, Gate
@@ -34,6 +34,8 @@ _PROBE_S: Final = 0.5
 # while a call is open.
 _KEEPALIVE_S: Final = 10.0
 _KEEPALIVE_TIMEOUT_S: Final = 5.0
+
+_READY: Final = grpc.ChannelConnectivity.READY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,11 +76,40 @@ class Connection:
         self._choosing = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         #: The uses of each channel.  A replaced one stays open until its last use has ended.
-        self._users: Counter[aio.Channel] = Counter()
+        self._users: dict[aio.Channel, int] = {}
         self._streams: set[DropStream] = set()
         #: The state of the TLS files that the channel was made with.
         self.tls_stamp: object = None
         self.is_closed = False
+        #: Opens a blocking channel like the present one.
+        self.open_blocking: Callable[[], grpc.Channel] | None = None
+        #: Grows whenever the endpoint may have become another process.
+        self.dials = 0
+
+    @property
+    def is_ready(self) -> bool:
+        """Any thread may ask."""
+        channel = self._channel
+        return channel is not None and channel.get_state() is _READY
+
+    async def call(self, method: Method[Req, Resp], request: Req, deadline_s: float, token: str) -> Resp:
+        """Send one request.  Raises AioRpcError, and like `use`."""
+        loop, gate = asyncio.get_running_loop(), self._gate
+        if FORKS.is_broken or self._loop is not loop or not (self.is_ready and gate.try_enter()):
+            async with self.use(deadline_s) as channel:
+                return await call_once(channel, method, request, deadline_s - loop.time(), token)
+        # What remains of `use` for a ready channel, without its generator, lock and timer.
+        assert self._channel is not None
+        channel = self._channel
+        self._users[channel] = self._users.get(channel, 0) + 1
+        try:
+            return await call_once(channel, method, request, deadline_s - loop.time(), token)
+        except (Exception, asyncio.CancelledError):
+            self._raise_if_closed()
+            raise
+        finally:
+            gate.leave()
+            await self._release(channel)
 
     @asynccontextmanager
     async def use(
@@ -104,9 +135,9 @@ class Connection:
                 reason = "it sent no certificate in time"
                 raise ConnectionFailedError([(self.endpoint.text, reason)]) from None
             # Count this use before the first await, so that no other call replaces the channel.
-            self._users[channel] += 1
+            self._users[channel] = self._users.get(channel, 0) + 1
             try:
-                if channel.get_state(try_to_connect=True) is not grpc.ChannelConnectivity.READY:
+                if channel.get_state(try_to_connect=True) is not _READY:
                     await self._dial(channel, deadline_s)
                 if drop is not None:
                     self._streams.add(drop)
@@ -116,9 +147,7 @@ class Connection:
                     gate.leave()
                 yield channel
             except (Exception, asyncio.CancelledError):
-                # On a closed channel, grpc raises CancelledError or an error of its own.
-                if self.is_closed and not is_cancelled():
-                    raise ClientClosedError from None
+                self._raise_if_closed()
                 raise
             finally:
                 self._streams.discard(drop)
@@ -146,6 +175,11 @@ class Connection:
     def has_newer_files(self, tls_stamp: object) -> bool:
         return tls_stamp is not None and _stamp(self._tls) not in (None, tls_stamp)
 
+    def _raise_if_closed(self) -> None:
+        """On a closed channel, grpc raises CancelledError or an error of its own."""
+        if self.is_closed and not is_cancelled():
+            raise ClientClosedError from None
+
     async def _release(self, channel: aio.Channel) -> None:
         self._users[channel] -= 1
         if not self._users[channel]:
@@ -170,7 +204,7 @@ class Connection:
                 if not self._should_replace(channel):
                     return channel
                 self._channel = None
-                if not self._users[channel]:
+                if channel not in self._users:
                     await _close(channel)
             check_real_threads()
             self.tls_stamp = _stamp(self._tls)
@@ -187,10 +221,10 @@ class Connection:
 
     def _should_replace(self, channel: aio.Channel) -> bool:
         state = channel.get_state()
-        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and not self._users[channel]:
+        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE and channel not in self._users:
             return True  # It waits for its backoff before it connects again; a new one connects at once.
         # grpc would connect again with the old certificates.
-        return state is not grpc.ChannelConnectivity.READY and self.has_newer_files(self.tls_stamp)
+        return state is not _READY and self.has_newer_files(self.tls_stamp)
 
     async def _new_channel(self) -> aio.Channel:
         wanted = self._options
@@ -216,6 +250,7 @@ class Connection:
         own = self.endpoint.target
         target = (wanted.tunnel and wanted.tunnel.local_address(own)) or own
         if not self.endpoint.is_secure:
+            self.open_blocking = partial(grpc.insecure_channel, target, options)
             return aio.insecure_channel(target, options=options)
         tls = self._tls or TlsConfig()
         try:
@@ -225,16 +260,20 @@ class Connection:
             raise ConnectionFailedError([(self.endpoint.text, str(error))]) from None
         if target != own and not names:
             names = [("grpc.ssl_target_name_override", own.rpartition(":")[0])]
+        self.open_blocking = lambda: grpc.secure_channel(
+            target, credentials if tls.skips_verification else tls.credentials(), [*options, *names]
+        )
         return aio.secure_channel(target, credentials, options=[*options, *names])
 
     async def _dial(self, channel: aio.Channel, deadline_s: float) -> None:
+        self.dials += 1
         remaining_s = deadline_s - asyncio.get_running_loop().time()
         timeout_s = min(self._dial_timeout_s, max(remaining_s, 0.0))
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
                     state = channel.get_state(try_to_connect=True)
-                    if state is grpc.ChannelConnectivity.READY:
+                    if state is _READY:
                         return
                     if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
                         break
@@ -297,11 +336,13 @@ async def call_once(
     # grpc computes its deadline with `time.time`, and compares it with the real time.
     own_limit_s, grpc_limit_s = (limit_s, None) if may_be_faked() else (None, limit_s)
     call = channel.unary_unary(method.path, method.serialize, method.deserialize)(
-        request, timeout=grpc_limit_s, metadata=aio.Metadata(*token_metadata(token))
+        request, timeout=grpc_limit_s, metadata=aio.Metadata(*token_metadata(token)) if token else None
     )
     try:
+        if own_limit_s is None:
+            return await result_of(call)
         async with asyncio.timeout(own_limit_s):
-            return await isolated(call)
+            return await result_of(call)
     except TimeoutError:
         code = grpc.StatusCode.DEADLINE_EXCEEDED
         raise aio.AioRpcError(code, aio.Metadata(), aio.Metadata(), "Deadline Exceeded", None) from None

@@ -20,12 +20,13 @@ from grpc import aio
 from kvnode.backoff import Backoff
 from kvnode.status import StatusCode
 
-from kvclient._base.tasks import Releases, in_background
-from kvclient._transport.channel import Connection, ConnectionOptions, call_once, is_cancelled
+from kvclient._base.tasks import Releases
+from kvclient._transport.channel import Connection, ConnectionOptions, is_cancelled
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import error_from_rpc, may_be_starting
+from kvclient._transport.hedge import Hedge
 from kvclient._transport.relocation import LOOK_S, StreamMover, is_fenced
 from kvclient.errors import ConnectionFailedError, KvClientError, was_refused, without_frames
 from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
@@ -244,6 +245,17 @@ class Connections:
                 raise _merged(failures)
             await asyncio.sleep(_FIRST_BACKOFF_S)
 
+    @property
+    def current(self) -> Connection:
+        """Where the next call goes.  Any thread may ask."""
+        connections = self._connections
+        return connections[self._current % len(connections)]
+
+    def would_repeat(self, error: KvClientError, token: str, *, is_read: bool) -> bool:
+        """Whether `unary` makes another attempt after this error."""
+        is_moving = self._may_move and is_fenced(error)
+        return is_moving or _may_repeat(error, is_read=is_read) or self.tokens.is_refused(error, token)
+
     def prefer(self, endpoint: str) -> None:
         """Start the next call with ``endpoint``, if it is one of the client's own."""
         if endpoint in (endpoints := self.endpoints):
@@ -251,7 +263,7 @@ class Connections:
 
     def avoid(self, endpoint: str) -> None:
         """Start the next call with another endpoint, because ``endpoint`` has failed."""
-        if self._connections[self._current].endpoint.text == endpoint:
+        if self.current.endpoint.text == endpoint:
             self._current = (self._current + 1) % len(self._connections)
 
     # -- private ---------------------------------------------------------------
@@ -329,40 +341,39 @@ class Connections:
         failures: list[KvClientError],
     ) -> Resp | None:
         """Try the endpoints one by one, without waiting long for slow ones; return the first answer."""
-        waiting = list(order)
-        asked: dict[asyncio.Task[Resp], Connection] = {}
-        running: set[asyncio.Task[Resp]] = set()
-        try:
-            while waiting or running:
-                if waiting:
-                    task = in_background(self._attempt(waiting[0], method, request, deadline_s, True))
-                    asked[task] = waiting.pop(0)
-                    running.add(task)
-                done, running = await asyncio.wait(
-                    running,
-                    timeout=_HEDGE_AFTER_S if waiting else None,
-                    return_when=asyncio.FIRST_COMPLETED,
+        loop = asyncio.get_running_loop()
+        with Hedge(partial(self._ask_others, order, method, request, deadline_s, failures)) as hedge:
+            try:
+                return await hedge.race(
+                    self._attempt(order[0], method, request, deadline_s, True), _HEDGE_AFTER_S
                 )
-                ended = [(task.exception(), task) for task in done]
-                for error, task in ended:
-                    if error is None:
-                        # An answer of the first endpoint must not undo what another call has chosen since.
-                        if asked[task] is not order[0]:
-                            self.prefer(asked[task].endpoint.text)
-                        return task.result()
-                for error, _ in ended:
-                    assert error is not None
-                    if not isinstance(error, KvClientError) or not _may_repeat(error, is_read=True):
-                        raise error
-                    failures.append(without_frames(error))
-                if failures and asyncio.get_running_loop().time() >= deadline_s:
-                    waiting.clear()
-            return None
-        finally:
-            for task in running:
-                task.cancel()
-            if running:
-                await asyncio.wait(running)
+            except KvClientError as error:
+                without_frames(error)
+                if _may_repeat(error, is_read=True):
+                    failures.append(error)
+                    return await hedge.backup() if hedge.has_started or loop.time() < deadline_s else None
+                # The others have the same deadline, and one of them may have made it.
+                is_late = error.code is StatusCode.DEADLINE_EXCEEDED
+                if not (is_late and hedge.has_started) or (response := await hedge.backup()) is None:
+                    raise
+        return response
+
+    async def _ask_others(
+        self,
+        order: Sequence[Connection],
+        method: Method[Req, Resp],
+        request: Req,
+        deadline_s: float,
+        failures: list[KvClientError],
+    ) -> Resp | None:
+        if len(order) == 2:
+            response = await self._plain_round(order[1:], method, request, deadline_s, failures, True)
+        else:
+            response = await self._hedged_round(order[1:], method, request, deadline_s, failures)
+        # Unless a later endpoint has answered, or another call has chosen one since.
+        if response is not None and self.current not in order[2:]:
+            self.prefer(order[1].endpoint.text)
+        return response
 
     async def _attempt(
         self,
@@ -396,20 +407,19 @@ class Connections:
     ) -> Resp:
         text = connection.endpoint.text
         try:
-            async with connection.use(deadline_s) as channel:
-                remaining_s = deadline_s - asyncio.get_running_loop().time()
-                response = await call_once(channel, method, request, remaining_s, token)
+            return await connection.call(method, request, deadline_s, token)
         except ConnectionFailedError:
             self.avoid(text)
             raise
         except aio.AioRpcError as rpc_error:
             error = error_from_rpc(rpc_error, text, is_write=not is_read)
-            if error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED) or was_refused(
-                error.text
-            ):
+            if blames_endpoint(error):
                 self.avoid(text)
             raise error from None
-        return response
+
+
+def blames_endpoint(error: KvClientError) -> bool:
+    return error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED) or was_refused(error.text)
 
 
 def _targets(endpoints: Sequence[Endpoint]) -> set[str]:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from grpc import aio
+from grpc import RpcError
 from kvnode.status import StatusCode
 
 from kvclient._transport.endpoints import Endpoint
@@ -31,7 +31,7 @@ _UNCLEAR: Final = frozenset(
 )
 
 
-def error_from_rpc(error: aio.AioRpcError, endpoint: str, *, is_write: bool = False) -> KvClientError:
+def error_from_rpc(error: RpcError, endpoint: str, *, is_write: bool = False) -> KvClientError:
     """Return the typed error for an error of grpc."""
     code = StatusCode(error.code().value[0])
     text = error.details() or code.name.lower().replace("_", " ")

@@ -16,7 +16,8 @@ from typing import Self, overload
 
 from kvnode.pb import rpc_pb2
 
-from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, check_watch, refusing
+from kvclient import methods
+from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, check_lease_id, check_watch, refusing
 from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.registration import REGISTRATION_TTL_S
 from kvclient._recipes.registration import Registration as AsyncRegistration
@@ -32,8 +33,8 @@ from kvclient._services.history import When
 from kvclient._transport.connection import ConnectionOptions
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT
 from kvclient._transport.environment import FollowedSecret, client_from_env
-from kvclient.keys import Keys, as_bytes, as_text, prefix
-from kvclient.records import Record
+from kvclient.keys import Keys, as_bytes, as_text, as_value, key_range, prefix
+from kvclient.records import Record, records_of
 from kvclient.sync._registration import Registration
 from kvclient.sync._view import View
 from kvclient.sync.leases import Election, Lease, Lock
@@ -111,6 +112,11 @@ class Client:
 
     def get(self, key: str | bytes, *, revision: int = 0, at: When | None = None) -> Record | None:
         """Return the record of ``key`` now, at ``revision`` or ``at`` a time; None if it doesn't exist."""
+        if at is None:
+            response = self._thread.call(
+                methods.RANGE, rpc_pb2.RangeRequest(key=as_bytes(key), revision=revision)
+            )
+            return records[0] if (records := records_of(response.kvs)) else None
         message = self._thread.run(self._client.get(key, revision=revision, at=at))
         return None if message is None else Record.from_message(message)
 
@@ -169,8 +175,14 @@ class Client:
         ttl_s: int | None = None,
     ) -> int:
         """Write ``key``; return the store's revision.  With ``ttl_s``, the key is deleted after that time."""
-        putting = self._client.put(key, value, lease_id=_id_of(lease, lease_id), ttl_s=ttl_s)
-        return self._thread.run(putting).header.revision
+        lease_id, key = _id_of(lease, lease_id), as_bytes(key)
+        if ttl_s is not None or key in self._client._connections.registered:
+            return self._thread.run(
+                self._client.put(key, value, lease_id=lease_id, ttl_s=ttl_s)
+            ).header.revision
+        check_lease_id(lease_id)
+        request = rpc_pb2.PutRequest(key=key, value=as_value(value), lease=lease_id)
+        return self._thread.call(methods.PUT, request).header.revision
 
     @also_named(ttl="ttl_s")
     def compare_and_swap(
@@ -196,7 +208,9 @@ class Client:
 
     def delete(self, key: str | bytes) -> bool:
         """Delete ``key``; return whether it existed."""
-        return self._thread.run(self._client.delete(key)).deleted > 0
+        keys = key_range(key)
+        request = rpc_pb2.DeleteRangeRequest(key=keys.key, range_end=keys.range_end)
+        return self._thread.call(methods.DELETE_RANGE, request).deleted > 0
 
     def delete_prefix(self, start: str | bytes) -> int:
         """Delete all keys that begin with ``start``; return how many there were."""

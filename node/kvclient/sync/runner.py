@@ -12,9 +12,11 @@ from typing import Any, Final, Generic, TypeVar
 
 from kvclient._base.real_time import monotonic
 from kvclient._base.tasks import stop_renewing
+from kvclient._transport.blocking import BlockingCalls
 from kvclient._transport.connection import Connections
 from kvclient._transport.forking import FORKS
 from kvclient.errors import ClientClosedError, KvClientError, without_frames
+from kvclient.methods import Method, Req, Resp
 
 __all__ = ["Runner"]
 
@@ -64,6 +66,19 @@ class Runner:
         except (KvClientError, ClientClosedError) as error:
             # The frames from the other thread would only lengthen the traceback.
             raise without_frames(error) from None
+
+    def call(self, method: Method[Req, Resp], request: Req) -> Resp:
+        """Send a request whose answer comes at once, if possible from the caller's thread."""
+        thread = None if sys.is_finalizing() else self._own_thread()
+        if thread is None:
+            return self.run(self._connections.unary(method, request))
+        blocking, begun_s = thread.blocking, monotonic()
+        if (response := blocking.call(method, request, begun_s)) is None:
+            response = self.run(
+                self._connections.unary(method, request, timeout_s=blocking.remaining_s(begun_s))
+            )
+            blocking.note_answer(begun_s)
+        return response
 
     def run_later(self, call: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Start ``call`` if the thread runs.  This takes no lock, so the garbage collector may call it."""
@@ -155,6 +170,7 @@ class _Thread:
         self.pid = os.getpid()
         self.finalizer: weakref.finalize[[], Runner] | None = None
         self._connections = connections
+        self.blocking = BlockingCalls(connections)
         self._runner = asyncio.Runner(loop_factory=_Loop)
         self._loop = self._runner.get_loop()
         self._calls: set[asyncio.Task[Any]] = set()
@@ -198,6 +214,7 @@ class _Thread:
         return task
 
     def stop(self) -> None:
+        self.blocking.close()
         with self._starting:
             if not self._is_stopped:
                 self.stop_later()
@@ -211,6 +228,7 @@ class _Thread:
             self.soon(lambda: self.spawn(self._finish()))
 
     def disconnect(self) -> None:
+        self.blocking.pause(self._connections.timeout_s + _GRACE_S)
         done = threading.Event()
 
         def start() -> None:
@@ -239,6 +257,7 @@ class _Thread:
                 self._disconnecting.cancel()
             self._connections.gate.open()
 
+        self.blocking.resume()
         self.soon(reopen)
         self._resumed.set()
 
@@ -256,6 +275,7 @@ class _Thread:
 
     async def _finish(self) -> None:
         try:
+            self.blocking.close()
             # A cancelled wait for a lock must still leave the queue, so the calls end before the connections.
             for call in self._calls:
                 call.cancel()

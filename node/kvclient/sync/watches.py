@@ -66,7 +66,7 @@ class Watch:
         return self
 
     def __next__(self) -> Change:
-        if self._calling not in (None, threading.current_thread()):
+        if self._calling is not None and self._calling is not threading.current_thread():
             raise RuntimeError(NOT_ITERABLE)
         while not self._changes:
             try:

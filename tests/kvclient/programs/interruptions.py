@@ -21,7 +21,8 @@ def interrupt(frame: FrameType, event: str, _: object) -> None:
 
 # A signal arrives at the start of each function that the call runs in this thread.
 sys.setprofile(interrupt)
-kv.put(SPACE, "written")
+for _ in range(3):  # The handlers keep the client busy, so the later calls block in grpc itself.
+    kv.put(SPACE, "written")
 sys.setprofile(None)
 assert len(handled) > 3
 assert kv.get(SPACE).text == "written"

@@ -31,6 +31,11 @@ class Gate:
             await self._open.wait()
         self._inside += 1
 
+    def try_enter(self) -> bool:
+        if is_open := self._open.is_set():
+            self._inside += 1
+        return is_open
+
     def leave(self) -> None:
         self._inside -= 1
         if not self._inside:

@@ -1,0 +1,182 @@
+"""Sends the calls of a busy synchronous client from the caller's own thread, which halves their CPU time.
+
+This is a shortcut for a healthy endpoint, on a second connection.  `Connections` still chooses the endpoint,
+logs in and repeats calls.  At least once a second a call goes through it, and only a quick answer there opens
+the shortcut for the next second.
+
+No lock is used, because a signal handler may interrupt a call and make its own.
+"""
+
+import time
+from contextlib import suppress
+from math import inf
+from threading import get_ident
+from typing import Any, Final
+
+import grpc
+from kvnode.status import StatusCode
+
+from kvclient._base.real_time import may_be_faked, monotonic
+from kvclient._transport.channel import Connection
+from kvclient._transport.connection import Connections, blames_endpoint
+from kvclient._transport.grpc_errors import error_from_rpc
+from kvclient.errors import ClientClosedError
+from kvclient.methods import Method, Req, Resp
+from kvclient.tokens import token_metadata
+
+__all__ = ["BlockingCalls"]
+
+_OPEN_S: Final = 1.0
+# A blocking read can't be hedged.  So it is given up after this time, at most a tenth of the timeout.
+_QUICK_S: Final = 0.25
+# Clients that make fewer calls in a row are not worth a second connection.
+_MIN_CALLS: Final = 5
+# A firewall may forget an idle connection.  This is also the pause after a failure to connect.
+_MAX_IDLE_S: Final = 30.0
+
+_READY: Final = grpc.ChannelConnectivity.READY.value[0]
+_FAILED: Final = grpc.ChannelConnectivity.TRANSIENT_FAILURE.value[0]
+
+
+class _Channel:
+    """The blocking twin of one connection.  It never reconnects."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection, self.dials = connection, connection.dials
+        self.used_s = monotonic()
+        self.stubs: dict[str, Any] = {}
+        self.grpc: Any = None
+        self._was_ready = False
+        assert connection.open_blocking is not None
+        with suppress(OSError, ValueError):  # The TLS files are being replaced.
+            self.grpc = connection.open_blocking()
+
+    def is_ready(self) -> bool:
+        try:
+            # grpc's public way to ask needs a thread.
+            state = self.grpc._channel.check_connectivity_state(not self._was_ready)
+        except (AttributeError, ValueError):  # It has an interceptor, or is closed.
+            state = _FAILED
+        if state == _READY:
+            self._was_ready = True
+            return True
+        if self._was_ready:
+            self.used_s = -inf  # Running calls may still be answered, so it is closed later.
+        elif state == _FAILED:
+            self.close()
+        return False
+
+    def close(self) -> None:
+        if self.grpc is not None:
+            self.grpc.close()
+
+
+class BlockingCalls:
+    """The shortcut of one client in one process.  Any thread may use it."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        self._quick_s = min(_QUICK_S, connections.timeout_s / 10)
+        self._channel: _Channel | None = None
+        #: The thread of each running call.
+        self._callers: list[int] = []
+        self._open_until_s = -inf
+        self._quick_calls = 0
+        self._is_paused = self._is_closed = False
+
+    def note_answer(self, sent_s: float) -> None:
+        """Count a call that `Connections` has answered."""
+        now_s = monotonic()
+        self._quick_calls = self._quick_calls + 1 if sent_s < self._open_until_s else 1
+        self._open_until_s = now_s + _OPEN_S if now_s - sent_s < self._quick_s else -inf
+
+    def call(self, method: Method[Req, Resp], request: Req, now_s: float) -> Resp | None:
+        """Return the answer, or None if the request must go through `Connections`."""
+        if now_s > self._open_until_s or may_be_faked():
+            return None
+        caller = get_ident()
+        try:
+            self._callers.append(caller)
+            token = self._connections.tokens.known
+            if self._is_paused or token is None or (channel := self._ready_channel(now_s)) is None:
+                return None
+            return self._send(channel, method, request, token)
+        finally:
+            self._callers.remove(caller)
+
+    def remaining_s(self, begun_s: float) -> float:
+        """Return the timeout for the next attempt.  A slow read gets all its time again."""
+        return self._connections.timeout_s - max(monotonic() - begun_s - self._quick_s, 0)
+
+    def pause(self, timeout_s: float) -> None:
+        """Let running calls finish, and disconnect until `resume`."""
+        self._is_paused, deadline_s = True, monotonic() + timeout_s
+        while set(self._callers) - {get_ident()} and monotonic() < deadline_s:
+            time.sleep(0.001)
+        self._disconnect()
+
+    def resume(self) -> None:
+        self._is_paused = self._is_closed
+
+    def close(self) -> None:
+        """Running calls raise `ClientClosedError`."""
+        self._is_paused = self._is_closed = True
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        channel, self._channel = self._channel, None
+        if channel is not None:
+            channel.close()
+
+    def _ready_channel(self, now_s: float) -> _Channel | None:
+        connection, channel = self._connections.current, self._channel
+        if not connection.is_ready:
+            return None
+        if channel is not None:
+            is_twin = channel.connection is connection and channel.dials == connection.dials
+            if is_twin and now_s < channel.used_s + _MAX_IDLE_S:
+                if not channel.is_ready():
+                    return None
+                channel.used_s = now_s
+                return channel
+            channel.dials = -1  # From here on, no further caller uses it.
+        if len(self._callers) == 1 and self._channel is channel:
+            self._disconnect()
+            if self._quick_calls >= _MIN_CALLS:
+                channel = self._channel = _Channel(connection)
+                channel.is_ready()  # It begins to connect.
+                if self._is_closed:
+                    self._disconnect()
+        return None
+
+    def _send(self, channel: _Channel, method: Method[Req, Resp], request: Req, token: str) -> Resp | None:
+        connections, is_read = self._connections, method.is_read
+        timeout_s = self._quick_s if is_read else connections.timeout_s
+        endpoint = channel.connection.endpoint.text
+        try:
+            if (stub := channel.stubs.get(method.path)) is None:
+                stub = channel.grpc.unary_unary(method.path, method.serialize, method.deserialize)
+                channel.stubs[method.path] = stub
+            response: Resp = stub(
+                request, None if timeout_s == inf else timeout_s, token_metadata(token) or None
+            )
+            return response
+        except ValueError:
+            if self._channel is channel:
+                raise
+            if not self._is_closed:  # A signal handler has forked before the request was sent.
+                return None
+        except grpc.RpcError as failure:
+            error = error_from_rpc(failure, endpoint, is_write=not is_read)
+        if self._is_closed:
+            raise ClientClosedError
+        is_slow_read = is_read and error.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
+        if blames_endpoint(error):
+            self._open_until_s = -inf
+            if error.code is StatusCode.DEADLINE_EXCEEDED:  # Only this connection may be dead.
+                channel.dials = -1
+            if not is_slow_read:
+                connections.avoid(endpoint)
+        if is_slow_read or connections.would_repeat(error, token, is_read=is_read):
+            return None
+        raise error

@@ -1,0 +1,116 @@
+"""A busy synchronous client calls from the caller's thread, and keeps all its promises there."""
+
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from unittest import mock
+
+import pytest
+from kvclient import ClientClosedError, Credentials, KvClientError, LeaseNotFoundError, TlsConfig
+from kvclient.sync import Client
+from kvtest.certificates import TestAuthority
+from kvtest.commands import call_kvctl
+from kvtest.faulty_relay import FaultyRelay
+from kvtest.processes import ClusterProcesses
+from kvtest.waiting import DEADLINE_S, wait_until
+
+
+@pytest.fixture(autouse=True)
+def stays_open(monkeypatch):
+    monkeypatch.setattr("kvclient._transport.blocking._OPEN_S", 3600)
+
+
+def warm_up(kv):
+    def is_direct():
+        with mock.patch.object(kv._thread, "run", wraps=kv._thread.run) as run:
+            kv.get("k")
+        return not run.called
+
+    wait_until(is_direct, what="calls bypass the client's thread")
+
+
+@contextmanager
+def fault_at_next_call(single, moment, instead=None, **options):
+    with (
+        FaultyRelay(single[0].port, -1, moment, instead) as relay,
+        Client([relay.endpoint, *single.endpoints], **options) as kv,
+    ):
+        warm_up(kv)
+        relay._number = next(relay._numbers) + 1
+        yield kv
+        assert relay.was_reached
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_after_a_cut_a_read_is_repeated_and_a_write_is_not(single, space, moment):
+    with fault_at_next_call(single, moment) as kv:
+        with pytest.raises(KvClientError) as caught:
+            kv.put(space, "")
+        assert caught.value.is_maybe_applied
+        kv.put(space, "")
+    with fault_at_next_call(single, moment) as kv:
+        assert kv.get(space).version == (2 if moment == "after" else 1)
+
+
+def test_a_read_does_not_wait_for_a_silent_connection(single, space):
+    thawed = threading.Event()
+    with fault_at_next_call(single, "before", thawed.wait, timeout_s=3600) as kv:
+        assert kv.get(space) is None
+        kv.put(space, "")
+    thawed.set()
+
+
+def test_closing_ends_the_call_of_another_thread(single, space):
+    held = threading.Barrier(2, timeout=DEADLINE_S)
+    with (
+        fault_at_next_call(single, "before", lambda: (held.wait(), held.wait())) as kv,
+        ThreadPoolExecutor() as pool,
+    ):
+        putting = pool.submit(kv.put, space, "")
+        held.wait()
+        kv.close()
+        assert isinstance(putting.exception(), ClientClosedError)
+        held.wait()
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, ClientClosedError])
+def test_a_signal_handler_can_end_a_call(single, space, request, error):
+    def handle(*_):
+        kv.get(space)
+        if error is KeyboardInterrupt:
+            raise error
+        kv.close()
+
+    def interrupt():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
+        thawed.wait()
+
+    thawed = threading.Event()
+    signal.signal(signal.SIGURG, handle)
+    request.addfinalizer(lambda: signal.signal(signal.SIGURG, signal.SIG_DFL))
+    with fault_at_next_call(single, "before", interrupt) as kv, pytest.raises(error):
+        kv.put(space, "")
+    thawed.set()
+
+
+@pytest.mark.costly
+def test_writes_survive_a_login_and_a_restart_with_tls(tmp_path):
+    files = TestAuthority(tmp_path).issue("member")
+    tls = TlsConfig(ca_file=files.ca_file, cert_file=files.cert_file, key_file=files.key_file)
+    flags = f"--cacert={files.ca_file}", f"--cert={files.cert_file}", f"--key={files.key_file}"
+    with (
+        ClusterProcesses(tmp_path, tls=files, flags={"bcrypt-cost": "4"}) as cluster,
+        Client(cluster.endpoints, tls=tls, credentials=Credentials("root", "x")) as kv,
+    ):
+        for line in "user add root:x", "user grant-role root root", "auth enable":
+            warm_up(kv)
+            assert call_kvctl(cluster.endpoints, *flags, *line.split()).code == 0
+            kv.put("k", "")
+        cluster.stop()
+        cluster.start()
+        kv.put("k", "")
+        warm_up(kv)
+        with pytest.raises(LeaseNotFoundError):
+            kv.put("k", "", lease=7)
+        assert (kv.get("k").version, kv.delete("k"), kv.delete("k")) == (4, True, False)
