@@ -124,6 +124,8 @@ async def test_the_service_counts_registers_and_follows_its_settings(cluster, kv
     path, (port,) = ROOT / "docs/examples/service.py", free_ports(1)
     assert len(path.read_text().splitlines()) < 40
     service = runpy.run_path(str(path))
+    async with service["lifespan"](service["app"]):  # as an earlier test of the service would
+        assert kv.count_prefix("/shop/web/") == 1
     server = uvicorn.Server(uvicorn.Config(service["app"], port=port, log_config=None, ws="none"))
     serving = asyncio.create_task(server.serve())
     await until(lambda: server.started)
