@@ -122,7 +122,8 @@ async def test_an_update_works_at_a_quota_and_deletes_from_a_full_store(tmp_path
     with ClusterProcesses(tmp_path) as cluster:
         async with aio.Client(cluster.endpoints) as old, aio.Client(cluster.endpoints) as new:
             await old.quotas.set("q/", max_keys=2)
-            await old.update_many(["q/a", "q/b"], lambda found: dict.fromkeys(found, ""), receipts="q/r/")
+            for key in "q/a", "q/b", "q/a":
+                await old.update(key, plus_one, receipts="q/r/")
             await old.call(
                 methods.ALARM, AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=NOSPACE)
             )

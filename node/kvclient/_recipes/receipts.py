@@ -6,6 +6,7 @@ that only its sender uses.  A client has one for each update that runs at a time
 
 import asyncio
 import os
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvclient._base.mistakes import warn_of_denied_receipts
@@ -13,7 +14,7 @@ from kvclient._base.real_time import monotonic
 from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS
 from kvclient._services.client import Client
 from kvclient._transport.repeating import Repeater
-from kvclient.errors import PermissionDeniedError
+from kvclient.errors import LeaseNotFoundError, PermissionDeniedError
 from kvclient.txn import compare_mod, op_delete
 
 __all__ = ["RECEIPTS", "Receipt", "Receipts"]
@@ -39,6 +40,8 @@ class Receipts:
         #: Keys that the user may write without any prefix.  They are forgotten with the lease.
         self._lone_keys: set[str] = set()
         self._has_warned = False
+        #: The last lease that a receipt was written with.
+        self.lease_with_keys = 0
 
     async def take(self, client: Client) -> Receipt:
         async with self._lock:
@@ -55,6 +58,14 @@ class Receipts:
     def forget_lease(self, receipt: Receipt) -> None:
         if receipt.lease_id == self._lease_id:
             self._lease_id = 0
+
+    async def delete_all(self, client: Client) -> None:
+        """Give back their share of a quota.  Unlike a deletion, a revocation also shuts out late requests."""
+        async with self._lock:
+            if self.lease_with_keys:
+                lease_id, self.lease_with_keys, self._lease_id = self.lease_with_keys, 0, 0
+                with suppress(LeaseNotFoundError):
+                    await client.lease.revoke(lease_id)
 
     async def folder_for(self, client: Client, key: str, *, was_denied: bool = False) -> str | None:
         """Return the default folder for the receipts of ``key``, or None if the user may write none."""

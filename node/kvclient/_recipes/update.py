@@ -23,6 +23,7 @@ from kvclient.errors import (
     LeaseNotFoundError,
     NoSpaceError,
     PermissionDeniedError,
+    QuotaExceededError,
     without_frames,
 )
 from kvclient.keys import as_bytes, as_text, as_value
@@ -217,7 +218,14 @@ class Update:
                 if is_temporary(error) or isinstance(error, LeaseNotFoundError):
                     raise
                 break
-        revision = await self._commit(writes, None)
+        try:
+            revision = await self._commit(writes, None)
+        except QuotaExceededError as error:
+            if folder in (None, RECEIPTS) or without_frames(error).retry_s is not None:
+                raise
+            with self._preparing():
+                await self._pool.delete_all(self._client)
+            revision = await self._commit(writes, None)
         if folder is None and self._folder is not None:
             self._pool.warn_once(key)
         return revision
@@ -238,7 +246,10 @@ class Update:
             failure = [op_get(key) for key in self._records]
         try:
             answer = await self._client.txn(compare, success, failure)
-            self._conflict = answer if failure and not answer.succeeded else None
+            if receipt and answer.succeeded:
+                self._pool.lease_with_keys = receipt.lease_id
+            elif receipt:
+                self._conflict = answer
             return answer.header.revision if answer.succeeded else 0
         except KvClientError as error:
             lost = without_frames(error)
