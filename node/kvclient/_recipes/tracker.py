@@ -63,7 +63,9 @@ class Tracker:
 
     async def start(self) -> None:
         """Return when there is a state."""
-        self._task = self._task or in_background(self._run())
+        if self._task is None:
+            self._task = in_background(self._run())
+            self._client._connections.releases.at_close.add(self.close)
         is_first = not self.state.revision
         try:
             await self._until(lambda state: not state.is_stale or bool(state.revision and self.error))
@@ -224,6 +226,7 @@ class Tracker:
     def _end(self) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
+        self._client._connections.releases.at_close.discard(self.close)
         self.is_closed = True
         self._show(self.state._after((), self.state.revision, True))
 
