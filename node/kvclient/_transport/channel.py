@@ -16,7 +16,7 @@ from kvnode.pb import rpc_pb2
 from kvclient._base.real_time import may_be_faked
 from kvclient._base.tasks import result_of
 from kvclient._transport.endpoints import Endpoint, Tunnel
-from kvclient._transport.forking import FORKS, check_real_threads
+from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
 from kvclient._transport.grpc_errors import connect_reason, is_dial_timeout, tls_advice
 from kvclient.errors import ClientClosedError, ConnectionFailedError
@@ -207,6 +207,7 @@ class Connection:
                 if channel not in self._users:
                     await _close(channel)
             check_real_threads()
+            prepare_for_uwsgi()
             self.tls_stamp = _stamp(self._tls)
             channel = await self._new_channel()
             FORKS.has_connected = True

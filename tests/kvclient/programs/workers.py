@@ -6,6 +6,7 @@ import signal
 import sys
 import threading
 import time
+from types import SimpleNamespace
 
 from kvclient import ForkError
 from kvclient.sync import Client
@@ -42,6 +43,7 @@ def be_refused() -> None:
     os._exit(sum("--lazy-apps" in text for text in texts) != 4)
 
 
+sys.modules["uwsgi"] = SimpleNamespace(worker_id=lambda: 0)  # test_web_servers.py has the real one
 fork_from_c = ctypes.PyDLL(None).fork
 in_worker(fork_from_c, lambda: kv.put("k", "before the parent's first call"))
 

@@ -23,7 +23,7 @@ from weakref import WeakSet
 
 from kvclient.errors import ForkError
 
-__all__ = ["FORKS", "Pausable", "check_real_threads"]
+__all__ = ["FORKS", "Pausable", "check_real_threads", "prepare_for_uwsgi"]
 
 # grpc's threads end within milliseconds, unless other code uses them or the machine is overloaded.
 _PATIENCE_S: Final = 3.0
@@ -135,6 +135,13 @@ def check_real_threads() -> None:
             "kvclient needs real threads, but gevent or eventlet has replaced them. Use another kind of"
             " worker, such as gunicorn's gthread or Celery's prefork"
         )
+
+
+def prepare_for_uwsgi() -> None:
+    """Call this before grpc starts.  Its own fork handler may abort a worker before we can say why."""
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    if worker_id and not worker_id():  # The workers are still to be forked.
+        os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 
 def _grpc_ends_within(timeout_s: float) -> bool:
