@@ -222,7 +222,7 @@ def test_a_team_cannot_become_or_remove_another_user(main: Cluster, granted):
 def test_without_a_grant_the_status_only_says_what_to_ask_for(main: Cluster):
     status = STRANGER.add_user("web", "NotGranted")
     assert status.keys() == {"conditions", "observedGeneration"}
-    assert "add {namespace: stranger} to its spec.grants" in status["conditions"][0]["message"]
+    assert "grant namespace stranger access" in status["conditions"][0]["message"]
     assert STRANGER.find("secret", "web") is None
     change(main, grants=[NAMED, LABELLED, {"namespace": "stranger"}])
     STRANGER.wait_for("web", "AllGood")

@@ -1,47 +1,19 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
-from collections.abc import Iterator
-from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
-from kvtest.e2e.release import LEASE, OPERATOR_SELECTOR, Release, build_image
+from kvtest.e2e.release import Release
 from kvtest.e2e.restores import ask_for_restore, create_backed_up, value_in
-from kvtest.released.checkouts import RELEASES, unpack
+from kvtest.released.checkouts import RELEASES
 from kvtools.stores import Key
 
 pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 
 NAMESPACE = "e2e-upgraded"
 MEMBERS = ("main-0", "main-1", "main-2", "main-reader-0", "standby-0")
-
-
-def remove(release: Release) -> None:
-    """The Lease goes too: it tells an upgraded installation from a new one."""
-    release.uninstall()
-    eventually("no operator runs", lambda: not release.kubernetes.list("pods", OPERATOR_SELECTOR), 120)
-    release.kubernetes.kubectl("delete", "lease", LEASE, "--ignore-not-found")
-
-
-def upgrade(release: Release, *settings: str) -> None:
-    former = release.holder()
-    release.install(*settings)
-    eventually("a new operator leads", lambda: release.is_led() and release.holder() != former, 120)
-
-
-@pytest.fixture
-def released(release: Release, environment, tmp_path: Path) -> Iterator[Release]:
-    if environment.lab is None:
-        pytest.skip("only the lab can build the released images")
-    source = unpack(RELEASES[-1], tmp_path)
-    node, operator = (build_image(environment.lab, source, target) for target in ("node", "operator"))
-    remove(release)
-    yield replace(release, node_image=node, operator_image=operator, chart=source / "charts/kvcluster")
-    remove(release)
-    release.install()
 
 
 @pytest.mark.timeout(2400)
@@ -78,7 +50,7 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
         application.start()
         before, user = processes(), user_and_secret()
         with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
-            upgrade(release, only_here)
+            release.upgrade(only_here)
             # The released operator never sees this generation, so only the new one can report it as settled.
             for cluster in (main, standby):
                 kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
@@ -115,7 +87,7 @@ def test_a_recovery_and_a_restore_go_on(release: Release, released: Release, buc
             lost.annotate("recover-from", "lost-0")
             ask_for_restore(restored)
             eventually("both are deleting volumes", lambda: all(map(is_held, both)), 600)
-            upgrade(release, only_here)
+            release.upgrade(only_here)
         finally:
             for cluster in both:
                 hold(cluster)

@@ -136,8 +136,8 @@ def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environm
     team.kubectl("create", "namespace", team.namespace)
     team.kubectl("create", "rolebinding", "team", "--clusterrole=edit", "--user=team")
     with timeline.step("a grant, a KVUser in another namespace, and a pod's first write"):
-        workload.apply(yaml.safe_load(guide("yaml")[3]))
-        user = guide("yaml")[4].replace("databases", workload.namespace)
+        cluster, user = (text.replace("databases", workload.namespace) for text in guide("yaml")[3:5])
+        workload.apply(yaml.safe_load(cluster))
         eventually("the team may apply", lambda: team.kubectl("--as=team", "apply", "-f-", stdin=user), 60)
         team.kubectl("wait", "kvuser/web", "--for=condition=Ready", "--timeout=120s", timeout_s=130)
         program = APPLICATION.replace("/shop/", "/billing/")

@@ -4,6 +4,7 @@ A namespace that the operator may not read has neither labels nor KVUsers. With 
 a deleted namespace looks, because the operator's Role went with it.
 """
 
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from http import HTTPStatus
@@ -16,6 +17,8 @@ from kvoperator.model.users import cluster_namespace
 
 __all__ = ["grant_of", "grants_of", "namespaces_asking", "users_of"]
 
+logger = logging.getLogger(__name__)
+
 
 @contextmanager
 def _unless_forbidden() -> Iterator[None]:
@@ -24,6 +27,7 @@ def _unless_forbidden() -> Iterator[None]:
     except KubeRefusedError as error:
         if error.code != HTTPStatus.FORBIDDEN:
             raise
+        logger.warning("a namespace that can't be read gets no access", extra={"error": str(error)})
 
 
 async def grant_of(kube: KubeReader, grants: Sequence[Grant], namespace: str) -> Grant | None:

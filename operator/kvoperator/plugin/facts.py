@@ -99,7 +99,7 @@ def collect(session: ClusterSession) -> Json:
         "members": members,
         "readers": cluster.status("readers"),
         "users": [user["metadata"]["name"] for user in users],
-        "tenants": cluster.status("tenants") or {},
+        "tenants": _tenants(cluster),
         "certificates": certificates,
         "backup": (cluster.status("backup") or {}) if cluster.spec.get("backup") else None,
         "lastSnapshot": _snapshot(succeeded[-1]) if succeeded else None,
@@ -150,6 +150,14 @@ def _contradictions(
             error = error or "its pod is not ready"
         if error and known.get("health") == "Healthy":
             yield Problem("MemberError", f"{name}: {error}")
+
+
+def _tenants(cluster: Cluster) -> Json:
+    users = cluster.status("quotas", "users") or ()
+    full = {user["name"].rpartition("/")[0] for user in users if user["reason"] == Reason.PREFIX_FULL}
+    return {
+        name: {**tenant, "full": name in full} for name, tenant in (cluster.status("tenants") or {}).items()
+    }
 
 
 def _snapshot(live: Json) -> Json:

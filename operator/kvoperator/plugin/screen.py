@@ -122,6 +122,8 @@ def _users(facts: Json) -> Iterator[tuple[str, str]]:
         shown = ", ".join(tenant["users"]) or "no KVUser"
         if more := tenant["userCount"] - len(tenant["users"]):
             shown += f" and {more} more"
+        if tenant.get("full"):
+            shown += "; a quota is used up"
         if not tenant["watched"]:
             shown = "add this namespace to the operator's watchNamespaces"
         yield "" if number else "Tenants", f"{namespace} has {tenant['prefix']}: {shown}"

@@ -74,9 +74,9 @@ async def find_cluster(tools: Tools, user: Manifest, identity: Identity) -> User
         cluster, grant = await visible_cluster(tools.cache, user, name)
     if identity.tenant and grant is None:
         message = (
-            f"ask the owner of KVCluster {namespace}/{name} to add {{namespace: {identity.tenant}}} to its "
-            "spec.grants. If that is done, check spec.clusterRef, and that one operator watches "
-            "both namespaces"
+            f"ask the owner of KVCluster {namespace}/{name} to grant namespace {identity.tenant} access, by "
+            "its name or a label (spec.grants). If that is done, check that the cluster exists, and that one "
+            "operator may read both namespaces"
         )
         raise BlockedError(Reason.NOT_GRANTED, message)
     if cluster is None or "deletionTimestamp" in cluster["metadata"]:

@@ -74,12 +74,12 @@ def problems(live: Json, users: tuple[Json, ...] = (), snapshots: tuple[Json, ..
 def test_the_owner_sees_who_uses_the_cluster() -> None:
     tenants = {
         "mail": {"prefix": "/mail/", "watched": False, "userCount": 0, "users": []},
-        "shop": {"prefix": "/shop/", "watched": True, "userCount": 3, "users": ["shop/web"]},
+        "shop": {"prefix": "/shop/", "watched": True, "userCount": 3, "users": ["shop/web"], "full": True},
     }
     assert (
         "Users      orders\n"
         "Tenants    mail has /mail/: add this namespace to the operator's watchNamespaces\n"
-        "           shop has /shop/: shop/web and 2 more\n"
+        "           shop has /shop/: shop/web and 2 more; a quota is used up\n"
     ) in screen(facts(users=["orders"], tenants=tenants))
 
 

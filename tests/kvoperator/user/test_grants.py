@@ -162,6 +162,30 @@ async def test_a_tenant_cannot_lift_its_quota_or_limit_others(world: World) -> N
     assert limits(world) == {"/shop/": 10}
 
 
+async def test_a_grant_keeps_the_wildcards_other_limits_and_a_tenant_may_lower_it(world: World) -> None:
+    world.change_spec({"quotas": [{"prefix": "/*/", "maxKeys": 3, "maxBytes": 1000}]})
+    assert (await join(world, "shop", quotas=[{"prefix": "/shop/", "maxKeys": 5}]))["reason"] == "AllGood"
+    assert (await join(world, "mail", quotas=[{"prefix": "/mail/", "maxBytes": 2000}]))[
+        "reason"
+    ] == "QuotaNotSet"
+    assert limits(world) == {"/*/": 3, "/shop/": 5, "/mail/": 20}
+    assert {rule.max_bytes for rule in world.accounts.quotas.values()} == {1000}
+
+
+async def test_a_rule_that_only_reports_displaces_no_grant(world: World) -> None:
+    world.change_spec({"quotas": [{"prefix": "/shop/", "maxKeys": 3, "reportOnly": True}]})
+    await run(world)
+    assert (limits(world), world.condition("QuotasReady")["reason"]) == ({"/shop/": 10}, "QuotaNotSet")
+
+
+async def test_a_tenant_is_listed_until_its_access_has_ended(world: World) -> None:
+    await join(world, "shop")
+    for is_paused in (True, False):
+        world.change_spec({"paused": is_paused, "grants": []})
+        await run(world)
+        assert ("tenants" in world.status()) == bool(access(world, "shop/web")) == is_paused
+
+
 async def test_access_begins_only_under_the_quota(world: World) -> None:
     world.kube.put(USERS, kvuser("mail"))
     await world.fill_cache()
@@ -210,13 +234,14 @@ def test_long_names_stay_apart_and_fit_into_a_certificate() -> None:
 
 async def test_without_a_grant_the_status_is_that_of_no_cluster(world: World) -> None:
     limit_operator(world, NAMESPACE, "stranger")
+    await run(world)
     world.change_spec({"hibernated": True})
     answers = set()
     for namespace, name in ((NAMESPACE, "demo"), (NAMESPACE, "missing"), ("unwatched", "other")):
         shown = await join(world, "stranger", name, clusterRef={"name": name, "namespace": namespace})
         answers.add((shown["reason"], shown["message"].replace(f"{namespace}/{name}", "")))
     ((reason, message),) = answers
-    assert (reason, "add {namespace: stranger} to its spec.grants" in message) == ("NotGranted", True)
+    assert (reason, "grant namespace stranger access" in message) == ("NotGranted", True)
     assert not list(world.kube.all(SECRETS, "stranger"))
     assert not world.status()["tenants"]["shop"]["watched"]
 

@@ -1124,7 +1124,7 @@ spec:
                         description: Name of one namespace.
                       namespaceSelector:
                         type: object
-                        description: The namespaces with these labels; {} means all.
+                        description: The namespaces with these labels; {} means all. The operator needs the right to get them.
                         properties: *selector
                       prefix:
                         type: string
@@ -1139,7 +1139,7 @@ spec:
                             message: "prefix may have letters, digits, the characters _./:@=+- and one {namespace}"
                       quota:
                         type: object
-                        description: Limits for each namespace's prefix. What you leave out is not limited.
+                        description: Limits for each namespace's prefix. For what you leave out, a wildcard in quotas still holds.
                         properties:
                           maxKeys: *max-keys
                           maxBytes: *max-bytes

@@ -51,6 +51,7 @@ def plan_quotas(
     def verdict(owner: str, granted_prefix: str = "") -> _Verdict:
         # The KVCluster also answers for the rules of grants and of deleted KVUsers.
         due = [rule for rule in new if owner == (CLUSTER_OWNER if rule.tenant else rule.owner)]
+        due += (rule for rule in new if rule.tenant and rule.prefix == granted_prefix)
         due += (one for one in old if owner in (one.owner, CLUSTER_OWNER))
         return _verdict(owner, granted_prefix, due, wanted, check)
 
@@ -93,10 +94,10 @@ def _verdict(
         rule for rule in rules if rule.owner == owner or (rule.tenant and rule.prefix == granted_prefix)
     ]:
         # Not the child's name: that is data, which a reader of the status may have no right to see.
-        tool = "kvctl" if granted_prefix else "kubectl kv"
+        advice = "Delete keys, or ask the cluster's owner" if granted_prefix else "See kubectl kv quota usage"
         return (
             Reason.PREFIX_FULL,
-            f"the quota for {_names(full)} is used up, or nearly. See {tool} quota usage",
+            f"the quota for {_names(full)} is used up, or nearly. {advice}",
         )
     return Reason.QUOTAS_SET, "the members have the rules of spec.quotas"
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from kvoperator.model.quotas import CLUSTER_OWNER, QuotaRule, UserQuotas
 
@@ -10,6 +10,11 @@ __all__ = ["Wanted"]
 
 _MAX_RULES: Final = 3000
 """Members take 4,096. KVUsers must leave room for the administrator's."""
+_LIMITS: Final = ("max_keys", "max_bytes", "max_bytes_per_second")
+
+
+def _lowest(limit: str, rules: Sequence[QuotaRule]) -> int:
+    return min(filter(None, (int(getattr(rule, limit)) for rule in rules)), default=0)
 
 
 class Wanted:
@@ -20,12 +25,14 @@ class Wanted:
     ) -> None:
         self.rules = {prefix: rule for prefix, rule in stored.items() if not rule.is_managed}
         self.problems: dict[str, str] = {}
-        for rule in own:
+        for rule in sorted(own, key=lambda rule: rule.report_only):
             holder = self.rules.get(rule.prefix)
             # Several namespaces may be granted the same prefix, with the same limits.
             if not (holder and holder.tenant and replace(holder, owner=rule.owner) == rule):
                 self._add(rule)
+        self._inherit_limits()
         asked = [rule for user in users for rule in self._permitted(user, stored)]
+        asked = [rule for rule in asked if not self._lower_grant(rule)]
         held = {(rule.prefix, rule.owner) for rule in stored.values()}
         # Of two KVUsers, the one that has the rule keeps it.
         asked.sort(key=lambda rule: ((rule.prefix, rule.owner) not in held, rule.owner))
@@ -35,6 +42,26 @@ class Wanted:
             for parent in parents:
                 if parent.owner != rule.owner and rule.replaces(parent):
                     self._keep_within(rule, parent)
+
+    def _inherit_limits(self) -> None:
+        """A grant's rule replaces a wildcard's, so it takes from there the limits that it leaves out."""
+        wildcards = [rule for rule in self.rules.values() if rule.depth and not rule.report_only]
+        for rule in [rule for rule in self.rules.values() if rule.tenant]:
+            parents = list(filter(rule.replaces, wildcards))
+            limits: dict[str, Any] = {name: getattr(rule, name) or _lowest(name, parents) for name in _LIMITS}
+            self.rules[rule.prefix] = replace(rule, **limits)
+
+    def _lower_grant(self, asked: QuotaRule) -> bool:
+        """Merge a KVUser's rule into a grant's for the same prefix. Return whether there is one."""
+        granted = self.rules.get(asked.prefix)
+        if granted is None or not granted.tenant or asked.report_only:
+            return False
+        limits: dict[str, Any] = {name: _lowest(name, (granted, asked)) for name in _LIMITS}
+        self.rules[asked.prefix] = replace(granted, **limits)
+        for name, limit in limits.items():
+            if limit < getattr(asked, name):
+                self._note(asked, f"is lowered to {limit}, the limit of the grant or of another KVUser")
+        return True
 
     def _permitted(self, user: UserQuotas, stored: Mapping[str, QuotaRule]) -> list[QuotaRule]:
         rules = user.rules
@@ -65,7 +92,7 @@ class Wanted:
             self.rules.pop(asked.prefix, None)
             self._note(asked, f'is not set: with reportOnly, it would lift the rule "{parent.prefix}"')
             return
-        for name in ("max_keys", "max_bytes", "max_bytes_per_second"):
+        for name in _LIMITS:
             rule, bound = self.rules[asked.prefix], getattr(parent, name)
             if bound and not 0 < getattr(rule, name) <= bound:
                 self.rules[rule.prefix] = replace(rule, **{name: bound})

@@ -35,19 +35,6 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
     spec, observed, cache = context.spec, context.observed, tools.cache
     grants = await grants_of(cache, spec.grants, namespaces_asking(cache, spec.grants, observed.namespace))
     kvusers = await _kvusers(context, tools, cache, grants)
-    proposal = await _compare(context, tools, kvusers, grants)
-    own = [kvuser for kvuser in kvusers if kvuser.cluster == observed.name]
-    return replace(
-        proposal,
-        sections={"tenants": tenants_section(grants, own, set(filter(cache.watches, grants)))},
-        requeue_after_s=min(proposal.requeue_after_s, _TENANTS_POLL_S if spec.grants else inf),
-    )
-
-
-async def _compare(
-    context: Context, tools: Tools, kvusers: set[Identity], grants: Mapping[str, Grant]
-) -> Proposal[plan.Action]:
-    spec, observed = context.spec, context.observed
     key = observed.namespace, observed.name
     has_kvusers = any(one.cluster == observed.name for one in kvusers)
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
@@ -56,14 +43,22 @@ async def _compare(
         return plan.plan_absent(context, has_kvusers=has_kvusers)
     if not (has_kvusers or key in tools.known_roles or spec.auth_secret or spec.has_tls):
         # The members have let the operator in without a login, so accounts mean nothing.
-        return plan.plan_users(context, {}, kvusers, grants)
+        return replace(plan.plan_users(context, {}, kvusers, grants), sections={"tenants": None})
     try:
         roles = await _roles(context, tools)
     except MemberError as error:
         return plan.plan_unchecked(context, str(error))
     if plan.is_waking(context, roles):
         kvusers = await _kvusers(context, tools, tools.cache, grants, skips_new=True)
-    return plan.plan_users(context, roles, kvusers, grants)
+    proposal = plan.plan_users(context, roles, kvusers, grants)
+    if proposal.changes:  # a tenant stays in the status as long as it has its access
+        return proposal
+    own = [kvuser for kvuser in kvusers if kvuser.cluster == observed.name]
+    return replace(
+        proposal,
+        sections={"tenants": tenants_section(grants, own, set(filter(cache.watches, grants)))},
+        requeue_after_s=min(proposal.requeue_after_s, _TENANTS_POLL_S if spec.grants else inf),
+    )
 
 
 async def _kvusers(

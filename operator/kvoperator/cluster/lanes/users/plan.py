@@ -160,8 +160,12 @@ def _of_standby(
     context: Context, orphans: Iterable[Identity], kvusers: Collection[Identity]
 ) -> tuple[Condition]:
     claimed = {one.user for one in kvusers if one.cluster == context.observed.name}
-    if doomed := _names(one for one in orphans if one.user not in claimed):
-        message = f"name this cluster in these users' KVUsers, or they lose access at the promotion: {doomed}"
+    if doomed := [account for account in orphans if account.user not in claimed]:
+        grants = " and their namespaces in spec.grants" if any(user.tenant for user in doomed) else ""
+        message = (
+            f"name this cluster in these users' KVUsers{grants}, or they lose access at the promotion: "
+            + _names(doomed)
+        )
         return _conditions(context, Reason.USERS_WITHOUT_KVUSER, message)
     return _conditions(context, Reason.USERS_MATCH, _ALL_MATCH)
 

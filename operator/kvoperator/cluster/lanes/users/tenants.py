@@ -9,7 +9,7 @@ from kvoperator.model.users import Identity
 __all__ = ["tenants_section"]
 
 _MAX_NAMED_USERS: Final = 10
-"""A tenant must not be able to fill the status."""
+"""Keeps the status and the screen of `kubectl kv status` short."""
 
 
 def tenants_section(
