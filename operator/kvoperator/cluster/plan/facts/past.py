@@ -18,14 +18,21 @@ def initial_state(observed: Observed) -> str:
     It may found one only if nothing shows that the cluster existed before. If the status was lost, the
     volumes can still show that.
     """
-    workload = observed.workload
     was_founded = (
         observed.status.cluster_id is not None
-        or (workload is not None and workload.initial_state == STATE_EXISTING)
+        or _has_template_said_existing(observed)
         or bool(with_content(Content.DATA, presumed_claims(observed), observed))
         or any(_may_have_lost_marks(claim, observed) for claim in own_claims(observed) if claim.ordinal > 0)
     )
     return STATE_EXISTING if was_founded else STATE_NEW
+
+
+def _has_template_said_existing(observed: Observed) -> bool:
+    """`kubectl rollout undo` can bring back the founder's template, but the later pods still show it."""
+    if (workload := observed.workload) is None:
+        return False
+    of_pods = (pod.initial_state for pod in observed.pods if pod.created_s > workload.created_s)
+    return STATE_EXISTING in (workload.initial_state, *of_pods)
 
 
 def _may_have_lost_marks(claim: ObservedClaim, observed: Observed) -> bool:
