@@ -130,10 +130,10 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
             year.edit(version=release.node_image.rpartition(":")[2])
         images = {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in MEMBERS}
         assert images == {release.node_image}
+        year.change_storage()
         for node in nodes:
             with year.step(f"drain {node}"):
                 year.drain(node)
-        year.change_storage()
         with year.step("rotate the password"):
             year.rotate_password()
         for number in (1, 2):

@@ -65,6 +65,7 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         phase=status.get("phase") or "Pending",
         image=_member_image(pod["spec"]),
         unlimited_request_bytes=_unlimited_request_bytes(pod["spec"]),
+        placement=_placement(pod["spec"]),
         node=pod["spec"].get("nodeName") or "",
         zone=labels.get(LABEL_ZONE, ""),
         is_ready=state.is_ready,
@@ -190,6 +191,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         storage_class=claim.get("storageClassName"),
         claim_metadata=recorded_in(claims[0].get("metadata") or {}),
         image=_member_image(pod_spec),
+        placement=_placement(pod_spec),
         has_init_containers=any(
             one["name"] in _OWN_INIT_CONTAINERS for one in pod_spec.get("initContainers") or ()
         ),
@@ -214,6 +216,14 @@ def _unlimited_request_bytes(spec: Mapping[str, Any]) -> int:
         if container.get("name") == names.CONTAINER and "memory" not in (resources.get("limits") or {}):
             return int(parse_quantity((resources.get("requests") or {}).get("memory", 0)))
     return 0
+
+
+def _placement(pod_spec: Mapping[str, Any]) -> Mapping[str, object]:
+    affinity = (pod_spec.get("affinity") or {}).get("nodeAffinity") or {}
+    return {
+        "nodeSelector": pod_spec.get("nodeSelector") or {},
+        "nodeAffinity": affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {},
+    }
 
 
 def _member_image(pod_spec: Mapping[str, Any]) -> str:

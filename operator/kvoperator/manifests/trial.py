@@ -44,11 +44,14 @@ def trial_job(cluster: Observed, spec: ClusterSpec, images: Images, size: str) -
     if isinstance(spec.pod.affinity, Mapping) and (nodes := spec.pod.affinity.get("nodeAffinity")):
         pod["affinity"] = {"nodeAffinity": nodes}
     name, labels = f"{cluster.name}-volume-trial", trial_labels(cluster.name)
+    # The user's own anti-affinity may select the user's labels.
+    inherited = spec.pod.labels if spec.pod.affinity is None else {}
+    metadata = {"labels": {**inherited, **labels}, "annotations": dict(spec.pod.annotations)}
     job = {
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": owned(cluster.name, cluster.namespace, cluster.uid, name=name, labels=labels),
         # It never gives up: the cause may go away, and only a pod can say what the cause is.
-        "spec": {"backoffLimit": 2**31 - 1, "template": {"metadata": {"labels": labels}, "spec": pod}},
+        "spec": {"backoffLimit": 2**31 - 1, "template": {"metadata": metadata, "spec": pod}},
     }
     return with_common(stamped(job), spec.common_metadata)

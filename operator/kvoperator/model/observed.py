@@ -101,6 +101,8 @@ class ObservedPod:
     """The member's image."""
     unlimited_request_bytes: int = 0
     """The member's memory request if it has no memory limit, or else 0."""
+    placement: Mapping[str, object] = field(default_factory=dict)
+    """What its spec requires of a node."""
     node: str = ""
     zone: str = ""
     """Empty if it is unknown."""
@@ -220,6 +222,7 @@ class ObservedWorkload:
     """What the claim template has of `spec.commonMetadata`."""
     image: str = ""
     """The members' image in the pod template."""
+    placement: Mapping[str, object] = field(default_factory=dict)
     spec_hash: str | None = None
     created_s: float = 0.0
     storage_class: str | None = None

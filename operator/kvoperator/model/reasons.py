@@ -252,7 +252,8 @@ class Reason(StrEnum):
     PASSWORD_INVALID = "PasswordInvalid", _BROKEN, "The password is unusable.", "Correct its Secret."
     CERTIFICATE_MISSING = ("CertificateMissing", _BROKEN, "The user's certificate can't be issued.",
         "Check spec.login, and the Secret that the message names.")
-    NOT_ALLOWED = "NotAllowed", _BROKEN, "The KVUser may not use a Secret, or some keys.", _CONSENT
+    NOT_ALLOWED = ("NotAllowed", _BROKEN, "The KVUser may not use a Secret, or some keys.",
+        "Follow the message: give consent, or ask for fewer keys.")
     NOT_GRANTED = ("NotGranted", _BROKEN, "No such KVCluster has a grant for the KVUser's namespace.",
         "Ask the cluster's owner for an entry in spec.grants.")
 

@@ -13,7 +13,7 @@ __all__ = ["Method", "ObservedTrial", "StorageEdit", "StorageRecord"]
 
 
 class Method(StrEnum):
-    """How volumes are replaced. During one edit, it only moves down this list."""
+    """How volumes are replaced. Each edit begins with the first method."""
 
     SPARE = "Spare"
     """A further member keeps the number of voters up."""

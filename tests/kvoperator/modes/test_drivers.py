@@ -53,6 +53,16 @@ async def test_a_whole_disk_inflates_no_claim() -> None:
     assert requests(world) == ["2Gi"]
 
 
+@pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.nightly)])
+async def test_a_spare_that_is_too_large_inflates_no_claim(replicas: int) -> None:
+    world = await cluster(replicas=replicas)
+    edit(world, storageClassName="fast")
+    await turns(world, 14)
+    grow_claim(world, world.kube.find(CLAIMS, NAMESPACE, f"data-demo-{replicas}"), "1800Gi")
+    await world.settle()
+    assert requests(world) == ["2Gi"] * replicas
+
+
 async def test_on_a_whole_disk_the_quota_follows_the_spec_but_not_below_the_data() -> None:
     world = await cluster("static", 1)
     before = identities(world)

@@ -122,6 +122,8 @@ async def test_a_wrong_class_harms_nothing_and_holds_up_no_rollout(seconds: int)
     await turns(world, 35, seconds=seconds)
     assert world.condition("Ready")["reason"] == "StorageClassMissing"
     assert bool(list(world.kube.all(JOBS, NAMESPACE))) == (seconds == 60)
+    annotate(world, ANNOTATION_REPLACE_MEMBER, "demo-1")  # it is refused
+    await turns(world, 2)
     world.change_spec({"resources": {"limits": {"memory": "2Gi"}}})
     await run(world, lambda: not pods & pod_uids(world), is_calm=False)
     edit(world)
@@ -157,3 +159,31 @@ async def test_the_budget_does_not_count_on_a_member_that_is_being_removed() -> 
         has_labels(pod, budget["selector"]["matchLabels"]) for pod in world.kube.all(PODS, NAMESPACE)
     )
     assert counted == budget["minAvailable"] == 2
+
+
+@pytest.mark.parametrize("replicas", [1, pytest.param(3, marks=pytest.mark.nightly)])
+async def test_members_move_to_other_nodes_together_with_their_volumes(replicas: int) -> None:
+    zones = THREE_ZONES | {f"ssd-{number}": "a" for number in range(3)}
+    world = await cluster(zones, replicas=replicas)
+    edit(world, storageClassName="fast")
+    world.change_spec({"podTemplate": {"spec": {"nodeSelector": {"pool": "ssd"}}}})
+    for _ in range(150):
+        await turns(world, 1, seconds=10)
+        assert {voter.id for voter in world.voters()} <= world.running_ids()
+        if world.is_settled():
+            break
+    assert (world.is_settled(), classes(world)) == (True, ["fast"] * replicas)
+
+
+async def test_a_member_that_is_only_away_keeps_its_volume() -> None:
+    world = await cluster()
+    before = identities(world)
+    edit(world, storageClassName="fast")
+    await run(world, lambda: list(world.kube.all(JOBS, NAMESPACE)))
+    world.switch_off(world.node_of("demo-1"))
+    await turns(world, 15, seconds=10)
+    assert identities(world) == before
+    world.switch_all_on()
+    world.set_replicas(1)  # which needs a spare again
+    await world.settle()
+    assert classes(world) == ["fast"]

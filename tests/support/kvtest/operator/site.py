@@ -159,7 +159,7 @@ class Site(RestoringWorld):
         why = ""
         if claim["status"]["phase"] != "Bound":
             why = UNBOUND
-        elif node in self.off_since_s:
+        elif node in self.off_since_s or not self._is_selected(node, pod):
             why = "volume node affinity conflict"
         elif node in taken and "required" in str(pod["spec"]["affinity"].get("podAntiAffinity")):
             why = "node(s) didn't match pod anti-affinity rules"
@@ -210,6 +210,7 @@ class Site(RestoringWorld):
 
         def cost(node: str) -> tuple[int, ...]:
             return (
+                pod is not None and not self._is_selected(node, pod),
                 node in self.off_since_s,
                 avoided.count(node),
                 zones.count(self.zones[node]),
@@ -218,6 +219,10 @@ class Site(RestoringWorld):
             )
 
         return min(self.zones, key=cost)
+
+    def _is_selected(self, node: str, pod: Manifest) -> bool:
+        """A node's name begins with its pool."""
+        return node.startswith(pod["spec"].get("nodeSelector", {}).get("pool", ""))
 
     def _bind(self, pod: Manifest, node: str) -> None:
         if node not in self.off_since_s:

@@ -683,6 +683,7 @@ class World:
                     "spec": {
                         "containers": template["spec"]["containers"],
                         "initContainers": template["spec"].get("initContainers", []),
+                        "nodeSelector": template["spec"].get("nodeSelector", {}),
                         "affinity": template["spec"].get("affinity", {}),
                         "volumes": [
                             *template["spec"]["volumes"],

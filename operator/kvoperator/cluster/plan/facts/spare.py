@@ -5,12 +5,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvoperator.cluster.plan.facts.view import ClusterView
+from kvoperator.manifests.metadata import drift
 from kvoperator.model.causes import is_about_quota
 from kvoperator.model.observed import Observed, ObservedPod, ObservedWorkload
 from kvoperator.model.spec import ClusterSpec, Retention
 from kvoperator.model.status import OperationType
 
-__all__ = ["has_spare_failed", "is_rolling_out", "may_have_spare", "place_of_spare"]
+__all__ = ["has_spare_failed", "is_changing_nodes", "is_rolling_out", "may_have_spare", "place_of_spare"]
 
 _NODE_PATIENCE_S: Final = 180.0
 """A spare that votes keeps its node this long while a member lacks one. An autoscaler may still add one."""
@@ -29,22 +30,32 @@ def is_rolling_out(spec: ClusterSpec, observed: Observed) -> bool:
     )
 
 
-def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
-    """Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node."""
-    voters = view.voter_ordinals
-    return spec.replicas in voters or (
-        not awaits_rollout and all(n in voters and _has_node(observed.pod(n)) for n in range(spec.replicas))
+def is_changing_nodes(observed: Observed) -> bool:
+    """Whether the template asks for other nodes. These may be unable to mount the old volumes."""
+    workload = observed.workload
+    return workload is not None and any(
+        pod.spec_hash != workload.spec_hash and drift(workload.placement, pod.placement) is not None
+        for pod in observed.pods
     )
 
 
+def may_have_spare(spec: ClusterSpec, observed: Observed, view: ClusterView, *, awaits_rollout: bool) -> bool:
+    """Until it votes, a spare gives way to repairs, to rollouts, and to members that need a node."""
+    voters, ordinals = view.voter_ordinals, range(spec.replicas)
+    is_harmless = is_changing_nodes(observed) or all(_has_node(observed.pod(n)) for n in ordinals)
+    return spec.replicas in voters or (is_harmless and not awaits_rollout and voters.issuperset(ordinals))
+
+
 def _has_node(pod: ObservedPod | None) -> bool:
-    return pod is not None and not pod.is_terminating and (bool(pod.node) or pod.phase == "Running")
+    if pod is None or pod.is_terminating or pod.is_node_lost:
+        return False
+    return bool(pod.node) or pod.phase == "Running"
 
 
 def has_spare_failed(spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float) -> bool:
-    """Whether to go on without a spare. A single member can't."""
+    """Whether to go on without a spare."""
     workload, pod = observed.workload, observed.pod(spec.replicas)
-    if spec.replicas == 1 or workload is None or view.membership is None:
+    if workload is None or view.membership is None:
         return False
     if spec.replicas in view.voter_ordinals:
         waiting = (other for other in observed.pods if other.lacks_room)

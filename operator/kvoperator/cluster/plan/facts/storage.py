@@ -4,12 +4,17 @@ Sizes come from the spec and from requests. A capacity only shows whether a size
 static volumes report their whole disk.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from kvoperator.cluster.plan.facts.claims import own_claims, used_claims
-from kvoperator.cluster.plan.facts.spare import has_spare_failed, is_rolling_out, may_have_spare
+from kvoperator.cluster.plan.facts.spare import (
+    has_spare_failed,
+    is_changing_nodes,
+    is_rolling_out,
+    may_have_spare,
+)
 from kvoperator.cluster.plan.facts.storage_edit import storage_record
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.facts.volume_change import Sizes, Treatment, VolumeChange, volume_change
@@ -68,31 +73,35 @@ class StorageGoal:
 def storage_goal(
     spec: ClusterSpec, observed: Observed, view: ClusterView, now_s: float, *, is_upgrading: bool
 ) -> StorageGoal:
-    record, workload = storage_record(spec, observed), observed.workload
+    record = storage_record(spec, observed)
     edit = record.edit or StorageEdit()
     new_bytes, lacks_room = _new_size(spec, observed, view, edit)
     quota_bytes = _quota_bytes(spec, observed, new_bytes)
-    # In whole MiB, which undoes the rounding in the quota.
-    for_quota = min(-(-(quota_bytes or 0) * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
-    changes = {}
-    for claim in own_claims(observed):
-        holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= (quota_bytes or 0)
-        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else for_quota), new_bytes)
-        # A later volume is the best that the StatefulSet can make. Its successor would be the same.
-        is_later = workload is not None and claim.created_s > workload.created_s
-        changes[claim.ordinal] = volume_change(claim, StorageEdit() if is_later else edit, sizes)
     goal = StorageGoal(
         record=record,
         size=spec.storage_size if new_bytes == spec.storage_bytes else quantity_text(new_bytes),
         quota_bytes=quota_bytes,
-        changes=changes,
+        changes=dict(_changes(spec, observed, edit, new_bytes, quota_bytes or 0)),
         member_count=spec.replicas,
         lacks_room=lacks_room,
-        awaits_rollout=is_upgrading or is_rolling_out(spec, observed),
+        awaits_rollout=(is_upgrading or is_rolling_out(spec, observed)) and not is_changing_nodes(observed),
     )
     if record.edit is None or _is_reached(goal, spec, observed):
         return replace(goal, record=replace(record, edit=None))
     return _with_method(goal, edit, spec, observed, view, now_s)
+
+
+def _changes(
+    spec: ClusterSpec, observed: Observed, edit: StorageEdit, new_bytes: int, quota_bytes: int
+) -> Iterator[tuple[int, VolumeChange]]:
+    # In whole MiB, which undoes the rounding in the quota.
+    for_quota = min(-(-quota_bytes * _VOLUME_PARTS // 2**20) * 2**20, new_bytes)
+    for claim in own_claims(observed):
+        holds_quota = claim.capacity_bytes // _VOLUME_PARTS >= quota_bytes
+        sizes = Sizes(max(spec.storage_bytes, 0 if holds_quota else for_quota), new_bytes)
+        # A later volume is the best that the StatefulSet can make. Its successor would be the same.
+        is_later = observed.workload is not None and claim.created_s > observed.workload.created_s
+        yield claim.ordinal, volume_change(claim, StorageEdit() if is_later else edit, sizes)
 
 
 def _with_method(
@@ -105,7 +114,9 @@ def _with_method(
 ) -> StorageGoal:
     method, trial = edit.method, observed.trial
     passed = (trial.storage_class, trial.size_bytes) if trial and trial.has_passed else None
-    if method is Method.SPARE and has_spare_failed(spec, observed, view, now_s):
+    if spec.replicas == 1:
+        method = Method.SPARE  # nobody else has the data
+    elif method is Method.SPARE and has_spare_failed(spec, observed, view, now_s):
         method = Method.TRIAL
     elif method is Method.TRIAL and passed == (spec.storage_class, _bytes(goal.size)):
         method = Method.IN_PLACE
@@ -131,7 +142,7 @@ def _new_size(
         for claim in own_claims(observed)
         if claim.capacity_bytes and (claim.ordinal < spec.replicas or observed.pod(claim.ordinal))
     ]
-    largest = max([spec.storage_bytes, *(claim.granted_bytes for claim in claims)])
+    largest = max(spec.storage_bytes, _largest_request(spec, observed, claims))
     former_bytes = edit.former_bytes or 0
     # If a volume is larger than the spec has asked for, somebody else has grown it.
     if spec.storage_bytes >= former_bytes or largest > former_bytes:
@@ -141,6 +152,14 @@ def _new_size(
     if min((claim.capacity_bytes for claim in claims), default=0) >= former_bytes:
         largest = former_bytes  # the quota has followed it, even if no request has
     return largest, largest > spec.storage_bytes
+
+
+def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
+    """Version 0.5.0 may have ordered far too much for a spare, so that counts only while it is alone."""
+    if of_members := [claim.granted_bytes for claim in claims if claim.ordinal < spec.replicas]:
+        return max(of_members)
+    of_spare = max((claim.granted_bytes for claim in claims), default=0)
+    return min(of_spare, _bytes(observed.workload.claim_size or "0")) if observed.workload else of_spare
 
 
 def _has_room(

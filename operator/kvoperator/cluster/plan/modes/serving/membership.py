@@ -213,6 +213,8 @@ def _promote(context: Context, ordinal: int, member: MemberView) -> Decision:
         detail = context.observed.obstacle(ordinal) or "catching up"
         if ordinal >= context.spec.replicas:
             name += ", the spare for the edit of spec.storage, which you can take back"
+        elif context.storage.method is not None and not member.has_started:
+            name += ", whose volume follows the edit of spec.storage, which you can take back"
         return wait(f"learner {name}: {detail}")
     # The step stays CATCH_UP and keeps its deadline: the members decide whether the learner has caught up.
     if not can_promote(member.id, view.voter_ids, view.healthy_ids):

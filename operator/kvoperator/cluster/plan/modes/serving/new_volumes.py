@@ -14,6 +14,7 @@ from dataclasses import replace
 from kvoperator.cluster.plan.decision import KEEP, Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.faults import Fault
 from kvoperator.cluster.plan.facts.quorum import can_remove
+from kvoperator.cluster.plan.facts.spare import is_changing_nodes
 from kvoperator.cluster.plan.modes.serving import membership
 from kvoperator.cluster.plan.modes.serving.repair import remove_to_replace
 from kvoperator.cluster.plan.modes.serving.rollout import not_serving
@@ -112,7 +113,14 @@ def replace_outdated(context: Context) -> Decision | None:
         return member_id in view.healthy_ids, member_id == view.leader_id, -ordinal
 
     ordinal = min(ordinals, key=order)
-    if away := not_serving(context, besides=(ordinal,)):
+    # Without a spare, a member that is only away keeps its copy: its successor might find no node.
+    pod = context.observed.pod(ordinal)
+    may_be_down = (
+        storage.method is not Method.IN_PLACE
+        or is_changing_nodes(context.observed)
+        or (pod and pod.has_failed)
+    )
+    if away := not_serving(context, besides=(ordinal,) if may_be_down else ()):
         message = f"waiting for {away} before {context.pod_name(ordinal)} gets a new volume"
         return wait(message, reason=Reason.REPAIRING)
     fault = Fault(ordinal=ordinal, why=storage.outdated[ordinal])

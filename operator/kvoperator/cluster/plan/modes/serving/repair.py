@@ -20,6 +20,7 @@ from kvoperator.cluster.plan.steps.evidence import why_unused
 from kvoperator.cluster.plan.steps.request import accept, give_up, refuse, request_of, under_way
 from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.model.actions import DeletePod, MoveLeader, RemoveMember, UpdateMember
+from kvoperator.model.causes import is_about_missing_class
 from kvoperator.model.conditions import Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
 from kvoperator.model.observed import MemberView
@@ -93,9 +94,20 @@ def take_replace_request(context: Context) -> Decision | None:
     if ordinal is None or member is None:
         members = ", ".join(context.pod_name(n) for n in sorted(known))
         return refuse(context, request, f"no member has this name; the members are {members}")
-    if len(context.view.voter_ids) == 1 and not member.is_learner:
-        return refuse(context, request, "it is the only voter")
+    if why := _why_needed(context, member):
+        return refuse(context, request, why)
     return accept(context, request, ordinal, reason=Reason.REPAIRING, member_id=member.id)
+
+
+def _why_needed(context: Context, member: MemberView) -> str:
+    if len(context.view.voter_ids) == 1 and not member.is_learner:
+        return "it is the only voter"
+    trial = context.observed.trial
+    warnings = [claim.warning for claim in context.own_claims if claim.phase == "Pending"]
+    lacks_class = any(map(is_about_missing_class, [*warnings, trial.obstacle if trial else ""]))
+    if lacks_class and member.id in context.view.healthy_ids:
+        return "its successor would get no volume. Correct spec.storage.storageClassName first"
+    return ""
 
 
 def repair(context: Context) -> Decision | None:
