@@ -123,3 +123,29 @@ def test_workers_of_all_kinds_of_forks(tmp_path):
         arguments = map(str, (cluster.endpoints[0], cluster[0].pid, DEADLINE_S))
         subprocess.run([sys.executable, program, *arguments], check=True)
         assert kv.get_keys("web/") == []
+
+
+def test_a_view_comes_back_with_its_client_unless_it_was_closed_itself(other, space):
+    view, closed = other.view(space), other.view(space)
+    closed.close()
+    other.close()
+    with other:
+        other.put(space + "a", "")
+        assert ("a" in view, "a" in closed) == (True, False)
+
+
+@pytest.mark.nightly
+async def test_a_restart_revives_no_lock_or_watch(client, space):
+    async with client:
+        watch = await client.watch_prefix(space).__aenter__()
+        await client.lock(space, ttl_s=2).acquire()
+    async with client, client.lock(space, timeout_s=DEADLINE_S):
+        assert not [change async for change in watch if change.is_deletion]
+
+
+async def test_each_start_of_a_registration_waits_for_its_key(client, space):
+    async def start():
+        return (await registration.start()).is_registered
+
+    registration = client.registration(space, "", ttl_s=600)
+    assert await asyncio.gather(start(), start()) == [True, True]

@@ -32,11 +32,11 @@ def long_turns(monkeypatch):
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
-    """The user u may write the key `lone` and three prefixes."""
+    """The user u may write the key `lone` and some prefixes."""
     flags = PATIENT_FLAGS | {"bcrypt-cost": "4"}
     with ClusterProcesses(tmp_path_factory.mktemp("secured"), flags=flags) as cluster:
         lines = "user add root:x,user grant-role root root,user add u:x,role add r,user grant-role u r"
-        keys = ("/shop/ --prefix", "cut- --prefix", "own/ --prefix", "lone")
+        keys = ("/shop/ --prefix", "cut- --prefix", "own/ --prefix", "q/ --prefix", "lone")
         for line in (
             *lines.split(","),
             *(f"role grant-permission r readwrite {key}" for key in keys),
@@ -177,3 +177,38 @@ def test_recipes_need_only_their_own_keys(user, caplog):
         user.update("own/n", plus_one, receipts="b/")
     with pytest.raises(KvClientError, match="permission denied"):
         user.view("b/")
+
+
+def test_receipts_leave_a_quota_to_its_user(secured, user):
+    with sync.Client(secured.endpoints, credentials=Credentials("root", "x")) as root:
+        root.quotas.set("q/", max_keys=2)
+    job = sync.Client(secured.endpoints, credentials=Credentials("u", "x"))
+    with job:
+        job.update("q/a", plus_one)
+    assert not user.get_keys("q/~kvclient-receipts/")
+    with job:
+        job.update("q/a", plus_one)
+        assert (user.update("q/b", plus_one).text, job.update("q/a", plus_one).text) == ("1", "3")
+
+
+def test_a_deleted_receipt_does_not_double_an_update(single, kv, space):
+    def delete_and_cut():
+        kv.delete_prefix(space + "r/")
+        raise ConnectionResetError
+
+    with FaultyRelay(single[0].port, 4, "after", delete_and_cut) as relay, sync.Client(relay.endpoint) as cut:
+        cut.update(space, plus_one, receipts=space + "r/")
+        with pytest.raises(KvClientError, match="deleted its receipt") as caught:
+            cut.update(space, plus_one, receipts=space + "r/")
+    assert (caught.value.is_maybe_applied, kv.get(space).text) == (True, "2")
+
+
+async def test_slow_functions_that_change_nothing_run_together(client, space, long_turns, monkeypatch):
+    monkeypatch.setattr("kvclient._recipes.update._SLOW_SHARE", 0)
+    rest = asyncio.Barrier(3)
+
+    async def meet(_):
+        await rest.wait()
+
+    updates = (client.update(space, function, timeout_s=3600) for function in (lambda _: None, *[meet] * 3))
+    assert await asyncio.wait_for(asyncio.gather(*updates), DEADLINE_S) == [None] * 4

@@ -7,6 +7,7 @@ that only its sender uses.  A client has one for each update that runs at a time
 import asyncio
 import os
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvclient._base.mistakes import warn_of_denied_receipts
@@ -15,6 +16,7 @@ from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS
 from kvclient._services.client import Client
 from kvclient._transport.repeating import Repeater
 from kvclient.errors import LeaseNotFoundError, PermissionDeniedError
+from kvclient.keys import prefix as prefix_range
 from kvclient.txn import compare_mod, op_delete
 
 __all__ = ["RECEIPTS", "Receipt", "Receipts"]
@@ -40,8 +42,9 @@ class Receipts:
         #: Keys that the user may write without any prefix.  They are forgotten with the lease.
         self._lone_keys: set[str] = set()
         self._has_warned = False
-        #: The last lease that a receipt was written with.
-        self.lease_with_keys = 0
+        #: The keys that were written with the present lease.
+        self.written: set[str] = set()
+        self._ends_with_client = False
 
     async def take(self, client: Client) -> Receipt:
         async with self._lock:
@@ -49,6 +52,7 @@ class Receipts:
                 self._lease_id = (await client.lease.grant(_TTL_S)).ID
                 self._until_s, self._free = monotonic() + _TTL_S / 2, []
                 self._lone_keys.clear()
+                self.written.clear()
         return self._free.pop() if self._free else Receipt(self._lease_id, os.urandom(8).hex())
 
     def give_back(self, receipt: Receipt) -> None:
@@ -59,12 +63,28 @@ class Receipts:
         if receipt.lease_id == self._lease_id:
             self._lease_id = 0
 
-    async def delete_all(self, client: Client) -> None:
-        """Give back their share of a quota.  Unlike a deletion, a revocation also shuts out late requests."""
+    def note_written(self, client: Client, receipt: Receipt, key: str) -> None:
+        if receipt.lease_id == self._lease_id:
+            self.written.add(key)
+        if NESTED_RECEIPTS in key and not self._ends_with_client:  # Short jobs would fill their user's quota.
+            self._ends_with_client = True
+            client._connections.releases.at_close.add(partial(self.delete_all, client))
+
+    async def delete_all(self, client: Client, folder: str = "") -> None:
+        """Delete this client's receipts, and everybody's if ``folder`` is the default one in a user's prefix.
+
+        This revokes their leases.  After a plain deletion, an update could take itself for not applied.
+        """
         async with self._lock:
-            if self.lease_with_keys:
-                lease_id, self.lease_with_keys, self._lease_id = self.lease_with_keys, 0, 0
-                with suppress(LeaseNotFoundError):
+            lease_ids = set()
+            if self.written:
+                lease_ids.add(self._lease_id)
+                self._lease_id = 0
+                self.written.clear()
+            if folder.endswith(NESTED_RECEIPTS):
+                lease_ids |= {pair.lease for pair in (await client.range(prefix_range(folder))).kvs}
+            for lease_id in lease_ids - {0}:
+                with suppress(LeaseNotFoundError, PermissionDeniedError):
                     await client.lease.revoke(lease_id)
 
     async def folder_for(self, client: Client, key: str, *, was_denied: bool = False) -> str | None:

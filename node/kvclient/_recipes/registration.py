@@ -41,6 +41,7 @@ class Registration:
         #: 0 unless this registration has the key.
         self._lease_id = 0
         self._is_replaced = self._is_entered = False
+        self._starting: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
         self._is_unused = True
 
     @property
@@ -82,8 +83,14 @@ class Registration:
             warn_of_unused_registration(as_text(self._key))
 
     async def _start(self) -> None:
-        if self._session is not None and not (self._task and self._task.done()):
-            return
+        # A lock belongs to one event loop.
+        loop = asyncio.get_running_loop()
+        self._starting = {loop: self._starting.get(loop) or asyncio.Lock()}
+        async with self._starting[loop]:
+            if self._task is None or self._task.done():
+                await self._register()
+
+    async def _register(self) -> None:
         self._is_unused = self._is_replaced = False
         self._task = None
         session = self._session = self._new_session()

@@ -50,11 +50,13 @@ class Turn:
                 following._may_go.set()
 
     def wake_all(self) -> None:
-        """In an outage, the others would otherwise wait for their timeouts one after the other."""
-        if self.is_held:
-            for key in self._keys:
-                for turn in self._queues[key]:
-                    turn._may_go.set()
+        """Let all that wait for these keys go at once."""
+        for key in self._keys:
+            # Stopping early keeps a thousand calls from each visiting a thousand turns.
+            for turn in reversed(self._queues.get(key, OrderedDict())):
+                if turn._may_go.is_set():
+                    break
+                turn._may_go.set()
 
     def _is_first(self) -> bool:
         return all(next(iter(self._queues[key])) is self for key in self._keys)

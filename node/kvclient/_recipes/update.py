@@ -47,13 +47,14 @@ Writes: TypeAlias = Mapping[str, bytes | None]
 
 # A function that takes longer loses its turn: it may be waiting for another update of the same key.
 _MAX_TURN_S: Final = 1.0
+_SLOW_SHARE: Final = 0.01
 
 
 class _Shared:
-    """What the updates of a client share.  A forked child has another event loop, and so gets its own."""
+    """What the updates of a client share.  It begins anew after a restart, a fork, or in another loop."""
 
-    def __init__(self) -> None:
-        self.loop = asyncio.get_running_loop()
+    def __init__(self, life: object) -> None:
+        self.life = life
         self.receipts = Receipts()
         self.queues: Queues = {}
 
@@ -84,6 +85,7 @@ class Update:
         #: The records as the last transaction found them, if it failed.
         self._conflict: rpc_pb2.TxnResponse | None = None
         self._attempts = 0
+        self._read_s = 0.0
         self._receipt: Receipt | None = None
         #: The lease for the keys that this attempt creates.
         self._lease_id = 0
@@ -110,14 +112,16 @@ class Update:
         self._revision = answer.header.revision
         for key, part in zip(self._records, answer.responses, strict=True):
             self._records[key] = next(map(Record.from_message, part.response_range.kvs), None)
+        self._read_s = monotonic()
         self._turn_timer = asyncio.get_running_loop().call_later(_MAX_TURN_S, self._turn.leave)
         return self._records.copy()
 
     async def write(self, values: NewValues) -> Records | None:
         """Return the new records, or None if nothing was written and the update must begin again."""
-        if self._turn_timer:
-            self._turn_timer.cancel()
         writes = self._checked(values)
+        if writes and self._turn_timer:
+            self._turn_timer.cancel()
+            self._turn_timer = None
         try:
             revision = await self._commit_with_lease(writes) if writes else self._revision
         except LeaseNotFoundError:  # It was revoked, or a restore has undone it.
@@ -137,6 +141,9 @@ class Update:
     async def close(self) -> None:
         if self._turn_timer:
             self._turn_timer.cancel()
+            # Slow functions that change nothing have no conflicts, and lose much by taking turns.
+            if monotonic() - self._read_s > _MAX_TURN_S * _SLOW_SHARE:
+                self._turn.wake_all()
         self._turn.leave()
         if self._receipt:
             self._pool.give_back(self._receipt)
@@ -144,8 +151,9 @@ class Update:
 
     def _join(self) -> None:
         shared = _shared.get(self._client._connections)
-        if shared is None or shared.loop is not asyncio.get_running_loop():
-            shared = _shared[self._client._connections] = _Shared()
+        life = asyncio.get_running_loop(), self._client._connections.restarts
+        if shared is None or shared.life != life:
+            shared = _shared[self._client._connections] = _Shared(life)
         self._pool = shared.receipts
         self._turn = Turn(shared.queues, list(self._records))
 
@@ -155,7 +163,7 @@ class Update:
         try:
             yield
         except KvClientError as error:
-            if is_temporary(error):
+            if is_temporary(error):  # The others would wait for their timeouts one after the other.
                 self._turn.wake_all()
             error.is_maybe_applied = False
             raise
@@ -221,10 +229,10 @@ class Update:
         try:
             revision = await self._commit(writes, None)
         except QuotaExceededError as error:
-            if folder in (None, RECEIPTS) or without_frames(error).retry_s is not None:
+            if folder is None or folder == RECEIPTS or without_frames(error).retry_s is not None:
                 raise
             with self._preparing():
-                await self._pool.delete_all(self._client)
+                await self._pool.delete_all(self._client, folder)
             revision = await self._commit(writes, None)
         if folder is None and self._folder is not None:
             self._pool.warn_once(key)
@@ -247,7 +255,7 @@ class Update:
         try:
             answer = await self._client.txn(compare, success, failure)
             if receipt and answer.succeeded:
-                self._pool.lease_with_keys = receipt.lease_id
+                self._pool.note_written(self._client, receipt, receipt_key)
             elif receipt:
                 self._conflict = answer
             return answer.header.revision if answer.succeeded else 0
@@ -262,8 +270,12 @@ class Update:
         self._turn.leave()
         if receipt:
             # Whichever writes the receipt first shuts out the other, so the lost request can't arrive later.
-            cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id)
-            return _revision_of(mark, await self._insist([is_open], [cancel], [op_get(receipt_key)]))
+            cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id, prev_kv=True)
+            answer = await self._insist([is_open], [cancel], [op_get(receipt_key)])
+            was_missing = answer.succeeded and not answer.responses[0].response_put.HasField("prev_kv")
+            if was_missing and receipt_key in self._pool.written:
+                raise _unknown(lost, ", and somebody has deleted its receipt")
+            return _revision_of(mark, answer)
         # A key never gets a revision back, so only one copy can succeed.  But it can be missing again.
         if any(self._records[key] for key in writes):
             answer = await self._insist(compare, success, [])

@@ -19,6 +19,7 @@ from kvclient._transport.connection import Connections, error_from_rpc
 from kvclient._transport.repeating import Repeater
 from kvclient.errors import (
     AuthenticationFailedError,
+    ClientClosedError,
     KvClientError,
     LeaseNotFoundError,
     PermissionDeniedError,
@@ -219,6 +220,7 @@ class _RenewalStream:
         self._stream: Stream | None = None
         self._endpoint = ""
         self._token = ""
+        self._restarts = connections.restarts
 
     async def __aenter__(self) -> Self:
         return self
@@ -270,6 +272,8 @@ class _RenewalStream:
     async def _renew_once(self) -> rpc_pb2.LeaseKeepAliveResponse:
         stream = self._stream
         if stream is None:
+            if self._restarts != self._connections.restarts:
+                raise ClientClosedError
             self._token = await self._connections.tokens.current()
             channel, self._endpoint = await self._connections.channel(self._stack, drop=self._drop)
             method = methods.LEASE_KEEP_ALIVE

@@ -125,6 +125,7 @@ class Watcher:
         self.next_revision = request.start_revision
         """Where a new watch would have to start to continue this one; 0 before it is established."""
         self._was_established = False
+        self._restarts = 0
         self._is_closed = False
         self._stack = AsyncExitStack()
         self._stream: Stream | None = None
@@ -330,6 +331,9 @@ class Watcher:
             self.next_revision = response.header.revision + 1
 
     async def _create(self, token: str) -> rpc_pb2.WatchResponse:
+        if self._was_established and self._restarts != self._connections.restarts:
+            raise ClientClosedError
+        self._restarts = self._connections.restarts
         channel, self.endpoint = await self._connections.channel(self._stack, drop=self._drop)
         stream: Stream = channel.stream_stream(WATCH.path, WATCH.serialize, WATCH.deserialize)(
             metadata=aio.Metadata(*self._metadata, *token_metadata(token))

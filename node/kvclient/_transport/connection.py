@@ -55,6 +55,8 @@ class Connections:
     """All endpoints of one client.  Calls go to the same endpoint until it fails."""
 
     reconnects = True
+    #: Streams that were opened before a restart must not come back after it.
+    restarts = 0
 
     def __init__(
         self,
@@ -98,6 +100,7 @@ class Connections:
 
     def reopen(self) -> None:
         if self._connections[0].is_closed and self.reconnects:
+            self.restarts += 1
             self.reset()
 
     @property

@@ -39,6 +39,8 @@ class View:
         #: The process of that tracker, and the last one in which a tracker has read its keys.
         self._pid = self._started_pid = os.getpid()
         self._calling: threading.Thread | None = None
+        #: The client's restarts when the view started; None after its own ``close``.
+        self._restarts: int | None = None
         self.start()
 
     @property
@@ -77,6 +79,7 @@ class View:
 
     def close(self) -> None:
         """Stop following, from any thread.  This waits for a running callback."""
+        self._restarts = None
         if self._pid != os.getpid():
             self._replace_tracker(is_closed=True)
         with suppress(ClientClosedError, ForkError):
@@ -110,7 +113,10 @@ class View:
                 notify(callback, state)
 
     def _tracker(self) -> Tracker:
-        if self._started_pid != os.getpid() and not self._current.is_closed:
+        if self._restarts not in (None, self._runner.restarts):
+            with suppress(ClientClosedError):
+                self.start()
+        elif self._started_pid != os.getpid() and not self._current.is_closed:
             self._runner.run(self._start(is_explicit=False))
         return self._current
 
@@ -127,6 +133,8 @@ class View:
         tracker = self._current
         await tracker.start()
         self._started_pid = self._pid
+        if not tracker.is_closed:
+            self._restarts = self._runner.restarts
         if is_explicit and self._callback is not None and self._calling is None:
             calling = threading.Thread(target=self._call, args=[tracker, self._callback], daemon=True)
             calling.start()
