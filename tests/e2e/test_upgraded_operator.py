@@ -1,6 +1,5 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
-
 import pytest
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster

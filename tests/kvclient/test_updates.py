@@ -5,6 +5,7 @@ import itertools
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 from kvclient import Credentials, KvClientError, NoSpaceError, PermissionDeniedError, aio, methods, sync
@@ -32,11 +33,11 @@ def long_turns(monkeypatch):
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
-    """The user u may write the key `lone` and some prefixes."""
+    """The user u may write some prefixes."""
     flags = PATIENT_FLAGS | {"bcrypt-cost": "4"}
     with ClusterProcesses(tmp_path_factory.mktemp("secured"), flags=flags) as cluster:
         lines = "user add root:x,user grant-role root root,user add u:x,role add r,user grant-role u r"
-        keys = ("/shop/ --prefix", "cut- --prefix", "own/ --prefix", "q/ --prefix", "lone")
+        keys = ("/shop/ --prefix", "cut- --prefix", "own/ --prefix", "q/ --prefix")
         for line in (
             *lines.split(","),
             *(f"role grant-permission r readwrite {key}" for key in keys),
@@ -47,9 +48,23 @@ def secured(tmp_path_factory):
 
 
 @pytest.fixture
-def user(secured):
-    with sync.Client(secured.endpoints, credentials=Credentials("u", "x")) as client:
-        yield client
+def tenant(secured, tmp_path, monkeypatch):
+    """Mounts a Secret, and returns a client for it."""
+
+    def connect(prefix, endpoint=secured.endpoints[0]):
+        entries = {
+            "endpoints": endpoint,
+            "username": "u",
+            "password": "x",
+            "KVCLUSTER_RECEIPTS_UNDER": prefix,
+        }
+        for name, text in entries.items():
+            (tmp_path / name).write_text(text)
+        return stack.enter_context(sync.Client.from_env(timeout_s=DEADLINE_S))
+
+    monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(tmp_path))
+    with ExitStack() as stack:
+        yield connect
 
 
 async def test_tasks_need_one_try_each_and_share_a_receipt(client, space, long_turns):
@@ -142,7 +157,8 @@ def test_views_and_exports_have_receipts_only_if_asked_for(kv, kvctl, space):
         assert ["kvclient-receipts/" in text for text in shown] == [prefix != "k"] * 2
 
 
-def test_a_user_does_not_see_the_receipts_in_its_prefix(secured, user, caplog):
+def test_a_user_does_not_see_the_receipts_in_its_prefix(secured, tenant, caplog):
+    user = tenant("/shop/")
     keys = ["/shop/deep/n", "/shop/über"]
     with user.view("/shop/") as view, user.watch_prefix("/shop/") as changes:
         records = [user.update(key, plus_one) for key in keys]
@@ -156,22 +172,24 @@ def test_a_user_does_not_see_the_receipts_in_its_prefix(secured, user, caplog):
     assert (user.count_prefix("/shop/"), user.delete_prefix("/shop/"), caplog.text) == (2, 2, "")
 
 
-def test_a_user_with_one_prefix_survives_each_lost_answer(secured):
+def test_a_user_with_one_prefix_survives_each_lost_answer(secured, tenant):
     for number in itertools.count():
         with (
             FaultyRelay(secured[0].port, number, "after") as relay,
-            sync.Client(relay.endpoint, credentials=Credentials("u", "x")) as cut,
+            tenant("cut-", relay.endpoint) as cut,
         ):
             assert cut.update("cut-n", plus_one).text == cut.get("cut-n").text == str(number + 1)
         if not relay.was_reached:
             break
 
 
-def test_recipes_need_only_their_own_keys(user, caplog):
+def test_recipes_need_only_their_own_keys(tenant, caplog):
+    user = tenant("")
     with user.view("own/") as view, user.registration("own/me", ""):
         user.update("own/n", plus_one, receipts="own/receipts/")
         view.wait(lambda state: len(state) == 3, timeout_s=DEADLINE_S)
-    assert [user.update("lone", plus_one).text for _ in "12"] == ["1", "2"]
+    assert [user.update("own/n", plus_one).text for _ in "12"] == ["2", "3"]
+    assert not user.get_keys("own/~kvclient-receipts/")
     assert caplog.text.count("receipts=") == 1
     with pytest.raises(PermissionDeniedError):
         user.update("own/n", plus_one, receipts="b/")
@@ -179,10 +197,10 @@ def test_recipes_need_only_their_own_keys(user, caplog):
         user.view("b/")
 
 
-def test_receipts_leave_a_quota_to_its_user(secured, user):
+def test_receipts_leave_a_quota_to_its_user(secured, tenant):
     with sync.Client(secured.endpoints, credentials=Credentials("root", "x")) as root:
         root.quotas.set("q/", max_keys=2)
-    job = sync.Client(secured.endpoints, credentials=Credentials("u", "x"))
+    user, job = tenant("q/"), tenant("q/")
     with job:
         job.update("q/a", plus_one)
     assert not user.get_keys("q/~kvclient-receipts/")

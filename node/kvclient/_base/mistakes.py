@@ -14,11 +14,11 @@ __all__ = ["warn_of_denied_receipts", "warn_of_dropped_lease", "warn_of_unused_r
 logger = logging.getLogger("kvclient._mistakes")
 
 
-def warn_of_denied_receipts(key: str) -> None:
+def warn_of_denied_receipts(prefix: str) -> None:
     logger.warning(
-        "this user may write no prefix of %r, so update() usually can't tell what happened after a lost"
-        " answer. Pass a prefix that it may write as receipts=, or None if you mean it",
-        key,
+        "this user may not write under %s, so update() usually can't tell what happened after a lost answer."
+        " Pass a prefix that it may write as receipts=, or None if you mean it",
+        prefix,
     )
 
 

@@ -2,11 +2,14 @@
 
 from typing import Final
 
-__all__ = ["NESTED_RECEIPTS", "RECEIPTS", "is_hidden_receipt"]
+__all__ = ["NESTED_RECEIPTS", "RECEIPTS", "RECEIPTS_ENTRY", "is_hidden_receipt"]
 
 RECEIPTS: Final = "kvclient-receipts/"
 #: Follows the prefix of a user that may write nowhere else.  The tilde sorts it after the user's own keys.
 NESTED_RECEIPTS: Final = "~" + RECEIPTS
+#: The entry of a Secret, or the variable, that names such a prefix.  Without it, no receipt goes among a
+#: user's keys: released programs that read them don't expect any.
+RECEIPTS_ENTRY: Final = "KVCLUSTER_RECEIPTS_UNDER"
 
 _TOP, _NESTED = RECEIPTS.encode(), NESTED_RECEIPTS.encode()
 

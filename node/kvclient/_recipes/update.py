@@ -13,6 +13,7 @@ from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
 from kvclient._base.arguments import check_seconds, check_ttl, check_type
+from kvclient._base.mistakes import warn_of_denied_receipts
 from kvclient._base.real_time import monotonic
 from kvclient._recipes.receipts import RECEIPTS, Receipt, Receipts
 from kvclient._recipes.turns import Queues, Turn
@@ -81,6 +82,7 @@ class Update:
             check_ttl(ttl_s)
         self._client, self._timeout_s, self._folder, self._ttl_s = client, timeout_s, receipts, ttl_s
         self._records: Records = dict.fromkeys(as_text(as_bytes(key)) for key in keys)
+        self._is_default = receipts == RECEIPTS
         self._revision = 0
         #: The records as the last transaction found them, if it failed.
         self._conflict: rpc_pb2.TxnResponse | None = None
@@ -155,6 +157,9 @@ class Update:
         if shared is None or shared.life != life:
             shared = _shared[self._client._connections] = _Shared(life)
         self._pool = shared.receipts
+        if self._is_default:
+            folder = self._client._connections.receipts or RECEIPTS
+            self._folder = None if folder == self._pool.denied else folder
         self._turn = Turn(shared.queues, list(self._records))
 
     @contextmanager
@@ -210,32 +215,33 @@ class Update:
 
     async def _commit_with_receipt(self, writes: Writes) -> int:
         """Do without the receipt if the cluster refuses it, for a quota, a limit or a permission."""
-        folder, key = self._folder, next(iter(writes))
-        for was_denied in (False, True) if self._receipt else ():
+        folder, was_denied = self._folder, False
+        if self._receipt:
             try:
-                if self._folder == RECEIPTS:
-                    with self._preparing():
-                        folder = await self._pool.folder_for(self._client, key, was_denied=was_denied)
-                if folder is None:
-                    break
                 return await self._commit(writes, folder)
             except PermissionDeniedError:
-                if self._folder != RECEIPTS:  # The program has chosen it.
+                if not self._is_default:
                     raise
+                was_denied = True
             except KvClientError as error:
                 if is_temporary(error) or isinstance(error, LeaseNotFoundError):
                     raise
-                break
         try:
             revision = await self._commit(writes, None)
         except QuotaExceededError as error:
-            if folder is None or folder == RECEIPTS or without_frames(error).retry_s is not None:
+            if (
+                folder is None
+                or folder == RECEIPTS
+                or was_denied
+                or without_frames(error).retry_s is not None
+            ):
                 raise
             with self._preparing():
                 await self._pool.delete_all(self._client, folder)
             revision = await self._commit(writes, None)
-        if folder is None and self._folder is not None:
-            self._pool.warn_once(key)
+        if was_denied and folder and folder != self._pool.denied:  # The keys themselves were not the reason.
+            self._pool.denied = folder
+            warn_of_denied_receipts(folder)
         return revision
 
     async def _commit(self, writes: Writes, folder: str | None) -> int:

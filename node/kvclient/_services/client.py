@@ -492,9 +492,10 @@ class Client:
         return max((await self.delete(prefix(start))).deleted - receipts, 0)
 
     async def _count_receipts(self, start: str | bytes, revision: int = 0, at: When | None = None) -> int:
-        """Return how many receipts there are if ``start`` is a user's prefix."""
-        if self._connections.has_user:
-            folder = prefix(as_bytes(start) + NESTED_RECEIPTS.encode())
+        """Return how many of this user's receipts begin with ``start``, unless that names them."""
+        own = self._connections.receipts
+        if own and as_bytes(own.removesuffix(NESTED_RECEIPTS)).startswith(as_bytes(start)):
+            folder = prefix(own)
             with suppress(PermissionDeniedError, CompactedError):
                 return (await self.range(folder, count_only=True, revision=revision, at=at)).count
         return 0

@@ -104,9 +104,9 @@ class Connections:
             self.reset()
 
     @property
-    def has_user(self) -> bool:
-        """Whether the cluster may know this client by a login or a certificate."""
-        return bool(self.tokens.known or self._credentials or (self._tls and self._tls.cert_file))
+    def receipts(self) -> str:
+        """The folder for the receipts of updates, if the Secret names one."""
+        return self._secret.receipts if self._secret else ""
 
     @property
     def endpoints(self) -> list[str]:

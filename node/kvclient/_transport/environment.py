@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol, Self, TypeVar
 
+from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS_ENTRY
 from kvclient._transport.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
 from kvclient.tokens import STAND_IN_SUFFIX, Credentials
@@ -35,6 +36,7 @@ class Access:
     skips_verification: bool = False
     wants_tls: bool = False
     """Use TLS even without files."""
+    receipts_under: str = ""
 
     @classmethod
     def from_variables(cls) -> Self:
@@ -45,6 +47,7 @@ class Access:
             ca_file=_variable("CACERT"),
             cert_file=_variable("CERT"),
             key_file=_variable("KEY"),
+            receipts_under=os.environ.get(RECEIPTS_ENTRY, ""),
         )
 
     def with_secret(self) -> Self:
@@ -80,6 +83,7 @@ class Access:
             ca_file=file(self.ca_file, "ca.crt"),
             cert_file=file(self.cert_file, "tls.crt"),
             key_file=file(self.key_file, "tls.key"),
+            receipts_under=_read(folder, RECEIPTS_ENTRY)[0] or self.receipts_under,
         )
 
     def has_endpoints_of_secret(self) -> bool:
@@ -139,6 +143,11 @@ class FollowedSecret:
     def attach(self, client: _Follower) -> None:
         """Make the client follow this Secret.  Call it before the client's first call."""
         client._follow(self)
+
+    @property
+    def receipts(self) -> str:
+        prefix = self._found.receipts_under
+        return prefix and prefix + NESTED_RECEIPTS
 
     @property
     def may_be_late(self) -> bool:

@@ -270,7 +270,7 @@ class Client:
                 to change nothing.  It is called again if somebody else writes the key first.
             timeout_s: How long to queue and to repeat after conflicts, and to ask after a lost answer.
             receipts: The prefix of an expiring key that the update also writes, to find out what happened
-                after a lost answer.  None writes none.  The default moves into the user's prefix if it must.
+                after a lost answer.  None writes none.  A tenant's Secret moves the default into its prefix.
             ttl_s: If the update creates the key, it is deleted after this time.
         """
         check_callback("function", function, can_await=False)

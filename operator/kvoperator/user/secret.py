@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
+from kvclient._base.receipt_keys import RECEIPTS_ENTRY
+
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
@@ -79,6 +81,9 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
+    writable = [key for (key, end), access in spec.permissions.items() if end and access == "readwrite"]
+    if spec.identity.tenant and (prefix := min(writable, default=b"").strip(b"\0")):
+        content[RECEIPTS_ENTRY] = prefix
     own = user["metadata"]
     metadata = {
         "name": spec.secret_name,

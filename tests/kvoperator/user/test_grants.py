@@ -95,10 +95,12 @@ async def test_the_same_name_gives_each_namespace_its_own_user(world: World) -> 
     for team in ("shop", "mail"):
         assert (await join(world, team))["reason"] == "AllGood"
         login = secret(world, team)
+        assert login["KVCLUSTER_RECEIPTS_UNDER"].decode() == f"/{team}/"
         assert world.accounts.accepts(f"{team}/web", login["password"].decode())
         assert facts_of(KeyPair(login["tls.crt"], login["tls.key"])).common_name == f"{team}/web"
         assert access(world, f"{team}/web") == {f"/{team}/": "readwrite"}
         assert world.status()["tenants"][team]["users"] == [f"{team}/web"]
+    assert "KVCLUSTER_RECEIPTS_UNDER" not in secret(world, NAMESPACE)
     assert access(world, "web") == {"/web/": "readwrite"}
     assert limits(world) == {"/shop/": 10, "/mail/": 20}
     assert (pod_uids(world), world.condition("Ready")["reason"]) == (pods, "AllGood")
