@@ -23,7 +23,8 @@ pytestmark = [pytest.mark.costly, pytest.mark.impatient]
 REQUESTS = 1000
 GUNICORN = "gunicorn --preload --bind 127.0.0.1:{port} --workers 4"
 UWSGI = "pyuwsgi --master --die-on-term --disable-logging --http-socket 127.0.0.1:{port} --processes 4"
-NIGHTLY_SERVERS = {
+SERVERS = {
+    "gunicorn-threads": f"{GUNICORN} --threads 13 flask_service:app",
     "gunicorn-processes": f"{GUNICORN} flask_service:app",
     "gunicorn-django": f"{GUNICORN} --threads 13 django_service:app",
     "uvicorn": "uvicorn --port {port} --workers 4 --timeout-worker-healthcheck 60 service:app",
@@ -68,28 +69,28 @@ def get(port, path="/"):
 
 
 def check(pages, kv):
-    assert sorted(page["visits"] for page in pages) == list(range(1, REQUESTS + 1))
+    assert sorted(page["visits"] for page in pages) == list(range(1, len(pages) + 1))
     assert {page["greeting"] for page in pages} == {"Hi"}
-    assert (kv.get("/shop/visits").text, kv.count_prefix("/shop/web/")) == (str(REQUESTS), 0)
+    assert (kv.get("/shop/visits").text, kv.count_prefix("/shop/web/")) == (str(len(pages)), 0)
 
 
 @pytest.mark.parametrize(
-    "command",
+    ("command", "requests"),
     [
-        pytest.param(f"{GUNICORN} --threads 13 flask_service:app", id="gunicorn-threads"),
-        *(pytest.param(line, id=name, marks=pytest.mark.nightly) for name, line in NIGHTLY_SERVERS.items()),
+        pytest.param(SERVERS["gunicorn-threads"], 300, id="short"),
+        *(pytest.param(line, REQUESTS, id=name, marks=pytest.mark.nightly) for name, line in SERVERS.items()),
     ],
 )
-def test_no_request_fails_and_the_count_is_exact(site, tmp_path, command):
+def test_no_request_fails_and_the_count_is_exact(site, tmp_path, command, requests):
     def visit(number):
-        if number == REQUESTS // 3:
+        if number == requests // 3:
             leader.kill()
         return json.loads(get(port))
 
     (leader, kv), (port,) = site, free_ports(1)
     with running(command.format(port=port), tmp_path), ThreadPoolExecutor(50) as threads:
         wait_until(lambda: get(port, "/missing"))
-        pages = list(threads.map(visit, range(REQUESTS)))
+        pages = list(threads.map(visit, range(requests)))
     check(pages, kv)
 
 

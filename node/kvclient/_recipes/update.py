@@ -49,6 +49,8 @@ Writes: TypeAlias = Mapping[str, bytes | None]
 # A function that takes longer loses its turn: it may be waiting for another update of the same key.
 _MAX_TURN_S: Final = 1.0
 _SLOW_SHARE: Final = 0.01
+# With fixed pauses, 50 processes on one key flood a slow cluster.  The test with Celery shows it.
+_PAUSE_ROUND_TRIPS: Final = 64
 
 
 class _Shared:
@@ -87,7 +89,9 @@ class Update:
         #: The records as the last transaction found them, if it failed.
         self._conflict: rpc_pb2.TxnResponse | None = None
         self._attempts = 0
-        self._read_s = 0.0
+        self._pauses = 0
+        self._attempts_left = 1
+        self._read_s = self._round_trip_s = 0.0
         self._receipt: Receipt | None = None
         #: The lease for the keys that this attempt creates.
         self._lease_id = 0
@@ -101,16 +105,17 @@ class Update:
             self._join()
         self._attempts += 1
         answer, self._conflict = self._conflict, None
-        # Every second attempt starts at once from what the conflict has shown.  After a pause and a read, it
-        # would always come too late for a process whose queue never empties.
-        if answer is None or self._attempts % 2 or not self._turn.is_held:
-            if self._attempts > 1:
-                # The module random would disturb the program's own sequence.
-                await asyncio.sleep(self._backoff.take_s() * os.urandom(1)[0] / 255)
+        if not self._attempts_left:
+            await self._pause()
+            answer = None
+        self._attempts_left -= 1
+        if answer is None or not self._turn.is_held:
             await self._turn.wait(self._deadline_s - monotonic())
             with self._preparing():
                 await self._take_receipt()  # The read's revision must include its last use.
+                sent_s = monotonic()
                 answer = await self._client.txn(success=[op_get(key) for key in self._records])
+                self._round_trip_s = monotonic() - sent_s
         self._revision = answer.header.revision
         for key, part in zip(self._records, answer.responses, strict=True):
             self._records[key] = next(map(Record.from_message, part.response_range.kvs), None)
@@ -150,6 +155,20 @@ class Update:
         if self._receipt:
             self._pool.give_back(self._receipt)
             self._receipt = None
+
+    async def _pause(self) -> None:
+        """Make way for other processes, the longer the slower the cluster answers.
+
+        Each pause earns one more attempt in a row.  These start from what the conflict has shown, without a
+        read, so an update that has waited long overtakes new ones.
+        """
+        self._pauses += 1
+        self._attempts_left = self._pauses + 1
+        # One slow answer may only have waited for an election.
+        round_trip_s = min(self._round_trip_s, monotonic() - self._read_s)
+        limit_s = min(self._backoff.take_s() + _PAUSE_ROUND_TRIPS * round_trip_s, self._timeout_s / 8)
+        share = os.urandom(1)[0] / 255  # The module random would disturb the program's own sequence.
+        await asyncio.sleep(min(limit_s * share, self._deadline_s - monotonic()))
 
     def _join(self) -> None:
         shared = _shared.get(self._client._connections)
