@@ -168,12 +168,14 @@ class Registration:
                     raise ClientClosedError
 
     async def _mend_key(self, lease_id: int) -> None:
+        known = self._value
         found = await self._client.get(self._key)
         self._is_replaced = found is not None and found.lease not in (0, lease_id)
         if found is None:
             self._note_loss("its lease has ended, or its key was deleted")
         elif found.lease in (0, lease_id):
-            self._value = found.value
+            if self._value is known or not found.lease:  # Otherwise a put has overtaken this read.
+                self._value = found.value
             self._note_lease(lease_id)
         else:  # Two owners would otherwise overwrite each other without end.
             self._note_loss("another process has registered the same key")
@@ -187,10 +189,13 @@ class Registration:
             logger.warning(text, as_text(self._key), reason)
         self._note_lease(0)
 
+    def _note_value(self, value: bytes) -> None:
+        self._value = value
+
     def _note_lease(self, lease_id: int) -> None:
         registered = self._client._connections.registered
         if lease_id:
-            registered[self._key] = lease_id
-        elif registered.get(self._key) == self._lease_id:
+            registered[self._key] = lease_id, self._note_value
+        elif registered.get(self._key) == (self._lease_id, self._note_value):
             del registered[self._key]
         self._lease_id = lease_id

@@ -318,7 +318,7 @@ class Client:
         if ttl_s is not None:
             return await self._expiring(write, ttl_s, bool(lease_id or ignore_lease), timeout_s)
         if request.key in self._connections.registered and not (lease_id or ignore_lease):
-            return await self._keeping_lease(write, request.key)
+            return await self._keeping_lease(write, request)
         return await self._connections.unary(methods.PUT, request, timeout_s=timeout_s)
 
     async def compare_and_swap(
@@ -354,7 +354,7 @@ class Client:
         if ttl_s is not None:
             return (await self._expiring(write, ttl_s, bool(lease_id), timeout_s)).succeeded
         if put.request_put.key in self._connections.registered and not lease_id:
-            return (await self._keeping_lease(write, put.request_put.key)).succeeded
+            return (await self._keeping_lease(write, put.request_put)).succeeded
         may_drop_lease = lease is None and not lease_id
         put.request_put.prev_kv = may_drop_lease and isinstance(expected, str | bytes)
         response = await self.txn([condition], [put], timeout_s=timeout_s)
@@ -500,10 +500,14 @@ class Client:
                 return (await self.range(folder, count_only=True, revision=revision, at=at)).count
         return 0
 
-    async def _keeping_lease(self, write: Callable[[int], Awaitable[Resp]], key: bytes) -> Resp:
+    async def _keeping_lease(self, write: Callable[[int], Awaitable[Resp]], put: rpc_pb2.PutRequest) -> Resp:
         """Write a registered key.  Without its lease, it would stay for ever if this process died now."""
+        lease_id, note_value = self._connections.registered[put.key]
         with suppress(LeaseNotFoundError):  # The registration will attach its next lease.
-            return await write(self._connections.registered[key])
+            response = await write(lease_id)
+            if getattr(response, "succeeded", True) and not put.ignore_value:
+                note_value(put.value)
+            return response
         return await write(0)
 
     async def _expiring(

@@ -8,7 +8,7 @@ while, the next one is asked too, and the first answer is used.  Later calls sta
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from copy import deepcopy
 from functools import partial
@@ -86,8 +86,8 @@ class Connections:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
         self.releases = Releases()
-        #: The lease of each key that this client has registered.
-        self.registered: dict[bytes, int] = {}
+        #: For each key that this client has registered: its lease, and whom to tell of a new value.
+        self.registered: dict[bytes, tuple[int, Callable[[bytes], None]]] = {}
         self._starts: set[asyncio.Future[None]] = set()
         latest = None if self._secret is None else self._secret.credentials
         self.tokens = Tokens(self._credentials, lambda request: self.unary(AUTHENTICATE, request), latest)
