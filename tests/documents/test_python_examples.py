@@ -21,7 +21,8 @@ EXAMPLES = {str(block): block.text for block in blocks("python")} | {
 def test_the_examples_pass_mypy(tmp_path: Path) -> None:
     for name, text in EXAMPLES.items():
         (tmp_path / f"{''.join(filter(str.isalnum, name))}.py").write_text(text)
-    options = ["--strict", "--config-file=", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
+    (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-django.*]\nignore_missing_imports = True")  # no types
+    options = ["--strict", "--config-file=mypy.ini", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
     done = subprocess.run(
         [sys.executable, "-m", "mypy", *options, "."],
         cwd=tmp_path,
@@ -33,7 +34,7 @@ def test_the_examples_pass_mypy(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", [name for name, text in EXAMPLES.items() if "def test_" not in text and "FastAPI" not in text]
+    "name", [name for name, text in EXAMPLES.items() if "def test_" not in text and "service.py" not in name]
 )
 @pytest.mark.costly
 async def test_an_example_runs_with_a_mock(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
