@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -158,7 +159,10 @@ async def test_the_space_of_compacted_large_values_is_freed_although_somebody_re
 
     def retired_bytes() -> int:
         """The space of files that the log no longer needs."""
-        files = [file.stat() for file in member.data_dir.glob("state-*/values/*")]
+        files = []
+        for path in member.data_dir.glob("state-*/values/*"):
+            with suppress(FileNotFoundError):  # the member has just deleted it
+                files.append(path.stat())
         return sum(file.st_blocks * 512 for file in files if file.st_nlink == 1)
 
     async with Client(member.client_url) as client:

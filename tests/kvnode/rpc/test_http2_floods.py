@@ -300,7 +300,8 @@ async def test_the_memory_of_unfinished_messages_is_limited(small_server: Http2S
     refused = [answer for client in clients for answer in client.answers.values()]
     assert len(refused) > 700
     resets = (ErrorCode.ENHANCE_YOUR_CALM, ErrorCode.REFUSED_STREAM)
-    assert all(answer.reset_code in resets if path == "/" else answer.status == "8" for answer in refused)
+    status = "14" if path.endswith(("Stream", "Series")) else "8"  # clients resume a stream after Unavailable
+    assert all(answer.reset_code in resets if path == "/" else answer.status == status for answer in refused)
     for client in [*clients, other]:
         client.hang_up()
     await turns()

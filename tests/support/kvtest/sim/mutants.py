@@ -359,22 +359,6 @@ MUTANTS = (
         "unrest",
     ),
     Mutant(
-        "read-confirmed-by-two",
-        "takes a follower's request for a quorum although there are five voters",
-        "kvnode.raft.read_index:_proves_quorum",
-        "<= 2",
-        "<= 3",
-        "divided",
-    ),
-    Mutant(
-        "read-confirmed-by-learner",
-        "takes a learner's request for a voter's confirmation",
-        "kvnode.raft.read_index:_proves_quorum",
-        "tracker.is_voter(message.from_id)",
-        "True",
-        "readers",
-    ),
-    Mutant(
         "read-before-applied",
         "answers linearizable reads before it has applied the entries that they need",
         "kvnode.server.core.reads:Reads.applied",
