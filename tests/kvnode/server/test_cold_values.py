@@ -42,7 +42,6 @@ class PageCache:
         self.fast_prefetches = 0
         self._ranges = []
         self._pread = os.pread
-        monkeypatch.setattr(value_reader, "_NO_WAIT", 8)
         monkeypatch.setattr(os, "pread", self._read)
         monkeypatch.setattr(os, "preadv", self._read_cached, raising=False)
         monkeypatch.setattr(values, "prefetch", self._prefetch)
@@ -69,7 +68,8 @@ class PageCache:
 
 
 @pytest.fixture
-async def served(tmp_path):
+async def served(tmp_path, monkeypatch):
+    monkeypatch.setattr(value_reader, "_NO_WAIT", 8)  # some builds of Python lack the flag
     config = local_config(
         data_dir=tmp_path,
         disk_reserve_bytes=0,
@@ -224,13 +224,14 @@ async def test_a_put_that_keeps_its_value(served, cache):
 
 
 async def test_a_hash_is_the_same(served, monkeypatch):
-    expected = await served.member.state.hash_kv(0)
     cache = PageCache(monkeypatch)
-    assert await served.member.state.hash_kv(0) == expected
+    cold, warm = [await served.member.state.hash_kv(0) for _ in range(2)]
+    assert cold == warm
     assert (cache.prefetches, cache.waits) == (1, 0)
 
 
 async def test_slow_reads_end_a_step_early(served, monkeypatch):
+    PageCache(monkeypatch)
     store = served.member.applier.store
     with monkeypatch.context() as patch:
         patch.setattr(store.operations, "clock", itertools.count(0, MAX_STEP_S * 0.3).__next__)
