@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 import socket
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -38,6 +39,7 @@ class StartedMember(LocalMember):
         self.failure_of_member: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self.stops = 0
         self.db_file = DbFile(config, None, self.state, None, None, self.stats)  # never started
+        self.reconfiguration.departure = SimpleNamespace()
         self.leadership.hand_over = self.ready
 
     async def ready(self) -> None:
