@@ -9,7 +9,7 @@ import pytest
 from release.tools import run
 from release.wheels import NO_COMPILER, copy_sources
 
-PACKAGES = ("node/kvnode", "node/kvclient", "node/kvtools", "operator/kvoperator")
+PACKAGES = ("node/kvnode", "node/kvclient", "node/kvclient-stubs", "node/kvtools", "operator/kvoperator")
 
 
 @pytest.mark.slow

@@ -123,7 +123,8 @@ class History:
         """Compare a member's whole state with the other members' states at the same index."""
         if applier.store.current_revision > len(self.changes) + 1:
             # A member had written these revisions, and crashed or sent its state before it reported them.
-            changes = applier.store.changes_since(len(self.changes) + 2)
+            found = applier.store.changes_since(len(self.changes) + 2)
+            changes = (change for change in found if not callable(change))  # without the prefetches
             self.changed(member, ((main, list(each)) for main, each in groupby(changes, attrgetter("main"))))
         mine = digest(applier)
         known = self.digests.setdefault(applier.applied_index, mine)

@@ -463,7 +463,7 @@ MUTANTS = (
         (
             (
                 "kvnode.storage.snapshots:SnapshotReader._check_footer",
-                "if count != self._record_count or digest != self._digest.digest():",
+                "if count != self._record_count or (self._hashes and digest != self._digest.digest()):",
                 "if False:",
             ),
         ),
