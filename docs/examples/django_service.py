@@ -1,4 +1,4 @@
-"""A Django service with live settings and a counter. In a project, give the client a module of its own.
+"""A Django service with live settings and a counter. In a real project, put the client in its own module.
 
 KVCTL_ENDPOINTS=127.0.0.1:2379 gunicorn --preload --workers 2 --threads 8 django_service:app
 """

@@ -86,7 +86,7 @@ class Connections:
         """Forget all that belongs to an event loop, as a forked child must."""
         self.gate = Gate()
         self.releases = Releases()
-        #: For each key that this client has registered: its lease, and whom to tell of a new value.
+        #: For each key that this client has registered: its lease, and the callback for a new value.
         self.registered: dict[bytes, tuple[int, Callable[[bytes], None]]] = {}
         self._starts: set[asyncio.Future[None]] = set()
         latest = None if self._secret is None else self._secret.credentials

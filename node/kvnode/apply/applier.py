@@ -162,7 +162,7 @@ class Applier:
         #: The entry that is being applied, and the rest of its current command if that takes several steps.
         self._index: Index = applied.index
         self._unfinished: Steps[ApplyResult | None] | None = None
-        #: What its first step has yielded.
+        #: The call that a thread must make before that command's second step, if any.
         self._first_work: Step = None
         #: When the current step should end, and whether that time has passed.
         self._step_until_s = 0.0

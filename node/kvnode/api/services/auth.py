@@ -41,7 +41,7 @@ __all__ = ["AuthService"]
 
 _PATH = "/etcdserverpb.Auth/"
 
-#: So many logins may be on their way through the log, where they delay other clients' writes.
+#: The maximum number of logins on their way through the log, where they delay other clients' writes.
 _LOGINS_IN_LOG = 128
 
 logger = logging.getLogger(__name__)

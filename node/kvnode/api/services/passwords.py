@@ -76,7 +76,7 @@ class Passwords:
         #: Stands in for the hash of users who don't exist: no password has it, and comparing takes as long.
         self._impossible_hash = b"$2b$%02d$" % cost + b"." * 53
         self._secret = secrets.token_bytes(32)
-        #: Both by a login's digest.
+        #: Unfinished comparisons, and recent logins that were right.  Both use the login's digest.
         self._comparisons: dict[bytes, _Comparison] = {}
         self._right: set[bytes] = set()
 
@@ -122,9 +122,8 @@ class Passwords:
             comparison.waiters -= 1
             if not comparison.waiters:
                 comparison.task.cancel()
-            if (comparison.task.done() or not comparison.waiters) and self._comparisons.get(
-                digest
-            ) is comparison:
+            is_over = comparison.task.done() or not comparison.waiters
+            if is_over and self._comparisons.get(digest) is comparison:
                 del self._comparisons[digest]
         if comparison.task.result() and digest not in self._right:
             self._right.add(digest)

@@ -95,7 +95,7 @@ class Read(Ticket):
             self._end(error)
 
     def _read(self, may_wait: bool) -> None:
-        """Answer, or wait for a prefetch or for memory.  Each attempt reads the state of its own time."""
+        """Answer, or wait for a prefetch or for memory.  Each attempt reads the current state."""
         gate = self._gate
         try:
             self._release()
