@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 import grpc
 import pytest
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server.memory_plan import plan_for
+from kvnode.server.memory.plan import plan_for
 from kvnode.status import ReasonCode
 from kvtest.members.served_member import Client
 from kvtest.memory_limit import memory_group, on_small_machine

@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.api.load.fair_queue import FairQueue
 from kvnode.api.load.flow import Flow
 from kvnode.api.port import Call
-from kvnode.server.memory import MemoryBudget
+from kvnode.server.memory.clients import MemoryBudget
 
 __all__ = ["SMALL_BYTES", "AnswerLine"]
 

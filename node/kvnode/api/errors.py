@@ -6,7 +6,7 @@ Texts and codes are etcd's (its ``rpctypes`` error table): clients compare them 
 from collections.abc import Collection
 
 from kvnode.api.port import RpcError
-from kvnode.server.memory_limit import MemoryBudgetError
+from kvnode.server.memory.limit import MemoryBudgetError
 from kvnode.status import KvError, StatusCode
 
 __all__ = [

@@ -15,7 +15,7 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.stored import Records, StoredEvents, StoredPairs
 from kvnode.pb.rpc_pb2 import WatchResponse
-from kvnode.server.memory_limit import MemoryBusyError
+from kvnode.server.memory.limit import MemoryBusyError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode
 from kvnode.storage.engine import Engine

@@ -31,7 +31,7 @@ from kvnode.mvcc.wire import encode_header
 from kvnode.pb.rpc_pb2 import PutResponse, ResponseHeader
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import NoLeaderError, StoppedError
-from kvnode.server.memory_limit import MemoryBudgetError
+from kvnode.server.memory.limit import MemoryBudgetError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import KvError, StatusCode
 from kvnode.storage.seal import FIRST_REVISION

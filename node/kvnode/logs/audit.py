@@ -29,8 +29,8 @@ from kvnode.config.settings import AuditWhenFull
 from kvnode.descriptors import POOL, is_repeated
 from kvnode.pb import rpc_pb2
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.server.memory_limit import memory_limit_bytes
-from kvnode.server.memory_plan import ceilings_for
+from kvnode.server.memory.limit import memory_limit_bytes
+from kvnode.server.memory.plan import ceilings_for
 
 __all__ = ["AuditLog", "AuditRecord", "describe", "encode_record"]
 

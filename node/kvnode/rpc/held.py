@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from kvnode.base.poller import Poller
 from kvnode.rpc.sockets import address_text, discard_unsent, queued_bytes
-from kvnode.server.memory import MemoryBudget
-from kvnode.server.memory_ledger import Ledger, Owner
+from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.ledger import Ledger, Owner
 
 __all__ = ["ANSWERS", "MEASURE_BYTES", "REQUESTS", "STREAMS", "HeldMemory", "Share"]
 

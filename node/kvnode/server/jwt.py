@@ -25,8 +25,8 @@ from kvnode.auth.caller import Caller
 from kvnode.auth.store import AuthStore
 from kvnode.config.settings import JwtConfig
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.server.memory_limit import memory_limit_bytes
-from kvnode.server.memory_plan import ceilings_for
+from kvnode.server.memory.limit import memory_limit_bytes
+from kvnode.server.memory.plan import ceilings_for
 from kvnode.status import KvError, StatusCode
 
 __all__ = ["JwtTokens", "VerifyOnlyError"]

@@ -37,7 +37,7 @@ from kvnode.server.errors import ExitCode, StartError
 from kvnode.server.follow.forwarding import Forwarder
 from kvnode.server.jobs import Jobs
 from kvnode.server.leases import Leases
-from kvnode.server.memory import MemoryBudget
+from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.peer_side import PeerSide
 from kvnode.server.polling import wait_until
 from kvnode.server.ports import Network
@@ -51,12 +51,12 @@ from kvnode.server.upkeep.db_file import DbFile, check_db_file
 from kvnode.server.upkeep.disk import Disk
 from kvnode.server.upkeep.log_compaction import LogCompaction
 from kvnode.server.upkeep.mappings import unmap_idle_files
+from kvnode.server.upkeep.memory_monitor import StateMemory
 from kvnode.server.upkeep.quota_compaction import QuotaCompaction
 from kvnode.server.upkeep.quota_file import follow_quota_file
 from kvnode.server.upkeep.quotas import Quotas
 from kvnode.server.upkeep.saved_index import SavedIndex
 from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.server.upkeep.state_memory import StateMemory
 from kvnode.storage.data_dir import DataDirectory, OpenData, is_of_new_cluster
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import REJOIN_ADVICE, StorageCorruptError

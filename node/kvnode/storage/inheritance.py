@@ -1,4 +1,4 @@
-"""The file that keeps a store's extra memory across restarts; see ``server.effective_plan``.
+"""The file that keeps a store's extra memory across restarts; see ``server.memory.effective_plan``.
 
 It has two decimal numbers, and lies in the state's directory, so a restored store has none.
 """

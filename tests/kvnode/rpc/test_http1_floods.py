@@ -8,7 +8,7 @@ from kvnode.base.turn import Turn
 from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.http_connection import HttpConnection
-from kvnode.server.memory_plan import plan_for
+from kvnode.server.memory.plan import plan_for
 from kvtest.http2_wire import FakeTransport, small_memory, turns
 
 #: The whole budget; requests may use a quarter of it.

@@ -1,12 +1,13 @@
 """The plan of the memory, and the accounts for clients."""
 
 import pytest
-from kvnode.server import memory, memory_limit
-from kvnode.server.effective_plan import EffectivePlan, Measurements, effective_plan
-from kvnode.server.memory import MemoryBudget, MemoryBudgetError
-from kvnode.server.memory_ledger import Ledger
-from kvnode.server.memory_limit import used_bytes
-from kvnode.server.memory_plan import limit_for_data, plan_for
+from kvnode.server.memory import clients as memory
+from kvnode.server.memory import limit as memory_limit
+from kvnode.server.memory.clients import MemoryBudget, MemoryBudgetError
+from kvnode.server.memory.effective_plan import EffectivePlan, Measurements, effective_plan
+from kvnode.server.memory.ledger import Ledger
+from kvnode.server.memory.limit import used_bytes
+from kvnode.server.memory.plan import limit_for_data, plan_for
 
 GIB = 2**30
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from kvnode.server.memory_limit import memory_limit_bytes
+from kvnode.server.memory.limit import memory_limit_bytes
 
 MACHINE = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 V1 = "40 36 0:36 {} /cg rw,relatime shared:7 - cgroup cgroup rw,memory"

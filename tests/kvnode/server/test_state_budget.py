@@ -16,9 +16,11 @@ from kvnode.base.steps import finish
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.view import View
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server import effective_plan, memory, memory_limit
 from kvnode.server.member import Member
-from kvnode.server.upkeep import state_memory
+from kvnode.server.memory import clients as memory
+from kvnode.server.memory import effective_plan
+from kvnode.server.memory import limit as memory_limit
+from kvnode.server.upkeep import memory_monitor as state_memory
 from kvnode.server.upkeep.quota_compaction import Lack
 from kvnode.status import KvError, ReasonCode
 from kvtest.members.local_member import local_config

@@ -18,7 +18,7 @@ from kvclient.keys import everything
 from kvclient.methods import ROLE_LIST, TXN
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 from kvnode.pb.rpc_pb2 import AuthRoleListRequest, TxnRequest
-from kvnode.server.memory_plan import plan_for
+from kvnode.server.memory.plan import plan_for
 from kvtest.following import contents, eventually, following, kvctl, last_steps
 from kvtest.memory_limit import on_small_machine
 from kvtest.processes import ClusterProcesses, server_command

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 from kvnode.server.cgroups import groups_of
-from kvnode.server.memory_plan import Plan, plan_for
+from kvnode.server.memory.plan import Plan, plan_for
 from kvtest.processes import MemberProcess, server_command
 
 __all__ = [

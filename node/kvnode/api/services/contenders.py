@@ -26,7 +26,7 @@ from kvnode.mvcc.errors import CompactedError, UnloadedError
 from kvnode.mvcc.view import View
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.read.range_read import facts_of
-from kvnode.server.memory_ledger import LIGHT_PARTS
+from kvnode.server.memory.ledger import LIGHT_PARTS
 from kvnode.storage.keyspace import prefix_end
 
 if TYPE_CHECKING:

@@ -37,7 +37,7 @@ from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.held import HeldEvents
 from kvnode.mvcc.watch import Watcher, WatchSpec
 from kvnode.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from kvnode.server.memory_limit import MemoryBusyError
+from kvnode.server.memory.limit import MemoryBusyError
 from kvnode.server.unexpected import refusal_for, unexpected
 from kvnode.status import KvError, StatusCode
 

@@ -5,8 +5,8 @@ from typing import Final
 
 from kvnode.api.load.flow import Flow
 from kvnode.mvcc.watch import WatchSpec
-from kvnode.server.memory import Account
-from kvnode.server.memory_ledger import Owner
+from kvnode.server.memory.clients import Account
+from kvnode.server.memory.ledger import Owner
 from kvnode.status import KvError
 
 __all__ = ["STREAM_BYTES", "WatchRoom", "watch_bytes"]

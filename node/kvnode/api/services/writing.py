@@ -36,7 +36,7 @@ from kvnode.auth.errors import PermissionDeniedError
 from kvnode.mvcc.view import View
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.memory_limit import MemoryBudgetError, MemoryBusyError
+from kvnode.server.memory.limit import MemoryBudgetError, MemoryBusyError
 from kvnode.server.upkeep.quota_compaction import Lack
 from kvnode.status import KvError
 

@@ -44,7 +44,7 @@ from kvnode.rpc.http2.stream import Stream
 from kvnode.rpc.listen import serve_on
 from kvnode.rpc.stats import RpcStats
 from kvnode.rpc.stopping import finish_calls, send_away
-from kvnode.server.memory import MemoryBudget
+from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
 

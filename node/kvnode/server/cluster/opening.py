@@ -17,7 +17,7 @@ from kvnode.server.cluster.forced import force_alone
 from kvnode.server.cluster.peer_domain import check_members, check_own_urls
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.server.loading import load_or_explain
+from kvnode.server.memory.loading import load_or_explain
 from kvnode.server.stats import MemberStats
 from kvnode.storage.data_dir import DataDirectory, OpenData
 from kvnode.storage.engine import Engine

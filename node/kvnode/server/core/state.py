@@ -22,7 +22,7 @@ from kvnode.server.auth_changes import AuthChanges
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.errors import DiskFullError
-from kvnode.server.memory import MemoryBudget
+from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.tokens import Tokens
 from kvnode.storage.errors import StorageFullError

@@ -30,9 +30,9 @@ from kvnode.pb.rpc_pb2 import CompactionRequest
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.errors import RequestTimeoutError
-from kvnode.server.memory_ledger import LIGHT_PARTS
+from kvnode.server.memory.data import StateBudget
+from kvnode.server.memory.ledger import LIGHT_PARTS
 from kvnode.server.polling import wait_until
-from kvnode.server.state_budget import StateBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk import QUOTA_FREE_PART, REWRITE_BYTES, Disk
 from kvnode.status import KvError

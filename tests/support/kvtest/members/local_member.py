@@ -41,7 +41,7 @@ from kvnode.server.core.replica import Replica
 from kvnode.server.core.state import State
 from kvnode.server.errors import BadLeaderTransfereeError
 from kvnode.server.follow.relay import Relay
-from kvnode.server.memory import MemoryBudget
+from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.tokens import make_tokens
 from kvnode.status import KvError

@@ -35,9 +35,9 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.loading import load_or_explain, load_within
-from kvnode.server.memory_limit import memory_limit_bytes, used_bytes
-from kvnode.server.memory_plan import plan_for
+from kvnode.server.memory.limit import memory_limit_bytes, used_bytes
+from kvnode.server.memory.loading import load_or_explain, load_within
+from kvnode.server.memory.plan import plan_for
 from kvnode.server.upkeep import quotas
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.data_dir import DataDirectory

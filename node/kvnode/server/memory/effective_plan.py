@@ -10,7 +10,7 @@ Otherwise no deletion could end the refusals.
 
 from typing import NamedTuple
 
-from kvnode.server.memory_plan import Plan, plan_for
+from kvnode.server.memory.plan import Plan, plan_for
 from kvnode.storage.inheritance import Inheritance
 
 __all__ = ["EffectivePlan", "Measurements", "effective_plan", "inheritance_at_start", "with_data"]

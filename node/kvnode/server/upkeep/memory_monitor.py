@@ -15,17 +15,17 @@ from kvnode.base.beat import on_beat
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.state import State
-from kvnode.server.effective_plan import (
+from kvnode.server.jobs import Jobs
+from kvnode.server.memory.clients import MemoryBudget
+from kvnode.server.memory.effective_plan import (
     EffectivePlan,
     Measurements,
     effective_plan,
     inheritance_at_start,
     with_data,
 )
-from kvnode.server.jobs import Jobs
-from kvnode.server.loading import too_little_memory
-from kvnode.server.memory import MemoryBudget
-from kvnode.server.memory_plan import Plan, largest_process, plan_for
+from kvnode.server.memory.loading import too_little_memory
+from kvnode.server.memory.plan import Plan, largest_process, plan_for
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError, StatusCode
 from kvnode.storage.inheritance import Inheritance, read_inheritance, write_inheritance

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from kvnode.apply.applier import Applier
 from kvnode.apply.footprint import estimate_bytes
 from kvnode.server.errors import StartError
-from kvnode.server.memory_limit import memory_limit_bytes, return_freed_memory, used_bytes
-from kvnode.server.memory_plan import largest_process, limit_for_data
+from kvnode.server.memory.limit import memory_limit_bytes, return_freed_memory, used_bytes
+from kvnode.server.memory.plan import largest_process, limit_for_data
 from kvnode.status import ReasonCode
 from kvnode.storage.engine import Engine
 

@@ -19,8 +19,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.server.memory_ledger import Ledger, Owner
-from kvnode.server.memory_limit import (
+from kvnode.server.memory.data import StateBudget
+from kvnode.server.memory.ledger import Ledger, Owner
+from kvnode.server.memory.limit import (
     MemoryBudgetError,
     MemoryBusyError,
     ProcessSize,
@@ -28,8 +29,7 @@ from kvnode.server.memory_limit import (
     memory_limit_bytes,
     used_bytes,
 )
-from kvnode.server.memory_plan import ceilings_for, plan_for
-from kvnode.server.state_budget import StateBudget
+from kvnode.server.memory.plan import ceilings_for, plan_for
 
 __all__ = ["Account", "MemoryBudget", "MemoryBudgetError"]
 

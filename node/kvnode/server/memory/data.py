@@ -15,9 +15,9 @@ from kvnode.apply.applier import Applier
 from kvnode.apply.footprint import Footprint, Growth, Part, footprint_of, held_bytes
 from kvnode.base.prefixes import prefix_of
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
-from kvnode.server.memory_ledger import LIGHT_PARTS, Ledger, Owner
-from kvnode.server.memory_limit import MemoryBudgetError
-from kvnode.server.memory_plan import Plan, limit_for_data
+from kvnode.server.memory.ledger import LIGHT_PARTS, Ledger, Owner
+from kvnode.server.memory.limit import MemoryBudgetError
+from kvnode.server.memory.plan import Plan, limit_for_data
 from kvnode.status import ReasonCode
 
 __all__ = ["StateBudget"]
