@@ -35,9 +35,9 @@ C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
 OPT_LEVEL = os.environ.get("MYPYC_OPT_LEVEL", "2")
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
-api/admission api/catch_up api/gate api/load/cost api/load/fair_queue api/load/flow api/load/key_sample
-api/load/usage api/load/window api/services/kv api/services/reading api/services/watch api/services/writing
-api/token_wait apply/applier apply/checks apply/cluster_commands apply/commands apply/intent
+api/admission api/auth/token_wait api/catch_up api/gate api/load/cost api/load/fair_queue api/load/flow
+api/load/key_sample api/load/usage api/load/window api/services/kv api/services/reading api/services/watch
+api/services/writing apply/applier apply/checks apply/cluster_commands apply/commands apply/intent
 apply/key_commands apply/permissions apply/quotas/ledger apply/quotas/limits apply/quotas/rules
 apply/quotas/sizes apply/updates apply/writes apply/written auth/ranges auth/store base/counting base/pieces
 base/prefixes base/stopwatch base/turn lease/lessor mvcc/busy_keys mvcc/compaction mvcc/events mvcc/journal
@@ -48,10 +48,10 @@ raft/read_rounds raft/ready raft/replication raft/state raft/step raft/tracker r
 rpc/held rpc/http2/allowance rpc/http2/calls rpc/http2/connection rpc/http2/deadlines rpc/http2/errors
 rpc/http2/exchanges rpc/http2/frames rpc/http2/header_blocks rpc/http2/pings rpc/http2/receiver
 rpc/http2/requests rpc/http2/sender rpc/http2/series rpc/http2/server rpc/http2/settings rpc/http2/stream
-rpc/sockets rpc/stats server/core/applying server/core/consensus server/core/effects server/core/failure
-server/core/long_deletions server/core/outcomes server/core/proposals server/core/reactions
-server/core/reads server/core/replica server/core/stamper server/core/state server/core/storage_thread
-server/memory/data server/peer_side server/tokens server/unapplied server/upkeep/log_compaction
+rpc/sockets rpc/stats server/auth/tokens server/core/applying server/core/consensus server/core/effects
+server/core/failure server/core/long_deletions server/core/outcomes server/core/proposals
+server/core/reactions server/core/reads server/core/replica server/core/stamper server/core/state
+server/core/storage_thread server/memory/data server/peer_side server/unapplied server/upkeep/log_compaction
 storage/keyspace storage/leveldb storage/leveldb_errors storage/leveldb_views storage/located
 storage/log_store storage/references storage/seal storage/value_reader storage/value_space storage/values
 storage/wal storage/wal_format storage/wal_recovery transport/codec transport/connection transport/frames

@@ -6,7 +6,7 @@ import grpc
 import pytest
 from kvclient import TlsConfig
 from kvclient.aio import Client
-from kvnode.api.user_hold import AWAITED_ROLE_VARIABLE
+from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.certificates import TestAuthority
 from kvtest.processes import ClusterProcesses, MemberFiles

@@ -6,6 +6,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
+from kvnode.api.auth.token_wait import once_token_is_known
 from kvnode.api.gate import Gate, token_of
 from kvnode.api.port import (
     Call,
@@ -20,7 +21,6 @@ from kvnode.api.port import (
     UnaryMethod,
     sender_in_parts,
 )
-from kvnode.api.token_wait import once_token_is_known
 from kvnode.api.wrapped_call import WrappedCall
 from kvnode.logs.audit import HEADER_BYTES, AuditLog, AuditRecord
 from kvnode.status import KvError, StatusCode

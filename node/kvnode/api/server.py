@@ -6,6 +6,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from kvnode.api.audit import audited
+from kvnode.api.auth.passwords import Passwords
+from kvnode.api.auth.token_wait import refusal_of, waiting_for_token
+from kvnode.api.auth.user_hold import UserHold
 from kvnode.api.gate import Gate
 from kvnode.api.load.usage import PART
 from kvnode.api.policy import Rpc
@@ -22,13 +25,10 @@ from kvnode.api.services.lease import LeaseService
 from kvnode.api.services.load import LoadService
 from kvnode.api.services.lock import LockService
 from kvnode.api.services.maintenance import MaintenanceService
-from kvnode.api.services.passwords import Passwords
 from kvnode.api.services.queueing import Queueing
 from kvnode.api.services.quotas import QuotaService
 from kvnode.api.services.watch import WatchService
 from kvnode.api.streams import Streams
-from kvnode.api.token_wait import refusal_of, waiting_for_token
-from kvnode.api.user_hold import UserHold
 from kvnode.status import KvError
 
 if TYPE_CHECKING:

@@ -15,9 +15,9 @@ from contextlib import contextmanager
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
 from kvnode.api.port import Method
 from kvnode.api.server import Services
-from kvnode.api.user_hold import AWAITED_ROLE_VARIABLE
 from kvnode.cli.allocator import keep_freed_memory
 from kvnode.cli.deadline import EXIT_WITHIN_S
 from kvnode.cli.failures import ListenFlagError

@@ -17,6 +17,7 @@ from kvnode.mvcc.watch import WatchHub
 from kvnode.raft.config import RaftConfig
 from kvnode.raft.raw_node import RawNode
 from kvnode.raft.types import MemberId
+from kvnode.server.auth.tokens import Tokens, make_tokens
 from kvnode.server.cluster.bootstrap import find_mismatch
 from kvnode.server.cluster.clock import ClusterClock
 from kvnode.server.cluster.joining import Joining
@@ -42,7 +43,6 @@ from kvnode.server.peer_side import PeerSide
 from kvnode.server.polling import wait_until
 from kvnode.server.ports import Network
 from kvnode.server.stats import MemberStats
-from kvnode.server.tokens import Tokens, make_tokens
 from kvnode.server.unexpected import handle_loop_errors, unexpected
 from kvnode.server.upkeep.cluster_version import keep_cluster_version
 from kvnode.server.upkeep.compaction import Compaction

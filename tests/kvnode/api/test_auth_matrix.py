@@ -29,7 +29,7 @@ from kvnode.rpc.gateway.routes import METHOD_OF_PATH
 from kvnode.rpc.gateway.server import Gateway
 from kvnode.rpc.http import HttpServer
 from kvnode.rpc.stats import RpcStats
-from kvnode.server.tokens import SimpleTokens
+from kvnode.server.auth.tokens import SimpleTokens
 from kvnode.status import InternalError
 from kvtest import documents
 from kvtest.members.secured_member import LEASE_OF_OTHERS, LEASE_OF_R, SecuredMember, jwt_config, secured

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import grpc
 import pytest
+from kvnode.api.auth.passwords import Passwords
 from kvnode.api.gate import Gate
 from kvnode.api.load.flow import Flow
-from kvnode.api.services.passwords import Passwords
 from kvnode.apply.auth_commands import TokenAssigned
 from kvnode.apply.commands import CommandKind
 from kvnode.auth.caller import MEMBER, Caller
@@ -552,7 +552,7 @@ async def test_logins_of_disconnected_clients_are_dropped(
         compared.append(password)
         return False
 
-    monkeypatch.setattr("kvnode.api.services.passwords._matches", matches)
+    monkeypatch.setattr("kvnode.api.auth.passwords._matches", matches)
     authenticate = member.client.method("/etcdserverpb.Auth/Authenticate")
     calls = [
         authenticate(credentials("root", f"wrong {number}").SerializeToString()) for number in range(100)

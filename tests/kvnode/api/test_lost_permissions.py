@@ -7,8 +7,8 @@ from typing import Any
 
 import grpc
 import pytest
+from kvnode.api.auth.stream_permissions import Reader
 from kvnode.api.gate import Gate
-from kvnode.api.services.readers import Reader
 from kvnode.apply.commands import CommandKind, encode_as_user, encode_command
 from kvnode.auth.caller import MEMBER
 from kvnode.auth.errors import InvalidTokenError, PasswordChangedError, PermissionDeniedError

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 from kvnode.api import admission
+from kvnode.api.auth import passwords
 from kvnode.api.load.cost import EVENT_US
 from kvnode.api.load.flow import Flow, host_of
 from kvnode.api.server import Services
-from kvnode.api.services import passwords
 from kvnode.api.services.watch_room import STREAM_BYTES, WATCH_BYTES
 from kvnode.api.slots import slot_in
 from kvnode.api.wrapped_call import AwaitedCall

@@ -5,7 +5,7 @@ import threading
 
 import grpc
 import pytest
-from kvnode.api.services import passwords
+from kvnode.api.auth import passwords
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.members.secured_member import secured
 from kvtest.waiting import DEADLINE_S, until

@@ -8,7 +8,7 @@ import pytest
 from kvnode.auth.records import User
 from kvnode.auth.store import AuthStore
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.server.jwt import JwtTokens
+from kvnode.server.auth.jwt import JwtTokens
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.members.secured_member import jwt_config, secured
 from kvtest.waiting import until

@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from kvnode.auth.caller import Caller
 from kvnode.config.settings import JWT_METHODS, JwtConfig
+from kvnode.server.auth.jwt import JwtTokens, VerifyOnlyError
 from kvnode.server.errors import StartError
-from kvnode.server.jwt import JwtTokens, VerifyOnlyError
 
 RSA = rsa.generate_private_key(65537, 2048)
 KEYS = {

@@ -3,7 +3,7 @@
 import pytest
 from kvnode.apply.auth_commands import AuthDisabled, TokenAssigned, UserInvalidated
 from kvnode.auth.caller import Caller
-from kvnode.server.tokens import SimpleTokens
+from kvnode.server.auth.tokens import SimpleTokens
 
 TTL_S = 300.0
 

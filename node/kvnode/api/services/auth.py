@@ -12,16 +12,16 @@ from typing import Any, cast
 from google.protobuf.message import Message
 
 from kvnode.api.admission import MOST_WAITING
+from kvnode.api.auth.passwords import Passwords
+from kvnode.api.auth.user_hold import UserHold
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
 from kvnode.api.load.flow import Flow, host_of
 from kvnode.api.load.window import Window
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call
-from kvnode.api.services.passwords import Passwords
 from kvnode.api.services.writing import AwaitedWrite
 from kvnode.api.slots import slot_in
-from kvnode.api.user_hold import UserHold
 from kvnode.apply.commands import CommandKind, encode_authenticate
 from kvnode.apply.intent import Intent
 from kvnode.auth.caller import ANONYMOUS

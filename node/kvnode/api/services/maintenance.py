@@ -10,13 +10,13 @@ from contextlib import aclosing
 from functools import partial
 from typing import cast
 
+from kvnode.api.auth.stream_permissions import Reader
 from kvnode.api.errors import WrongVersionFormatError
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import WRITTEN_BYTES_PER_US
 from kvnode.api.load.usage import PART
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, RpcError, StreamCall
-from kvnode.api.services.readers import Reader
 from kvnode.api.streams import Streams, parse
 from kvnode.apply.alarms import UNKNOWN_MEMBER
 from kvnode.apply.checks import check_alarm

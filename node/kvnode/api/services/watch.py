@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from kvnode.api.auth.stream_permissions import Reader
 from kvnode.api.catch_up import CatchUp
 from kvnode.api.from_disk import FRAGMENT, FromDisk, KeptRecords
 from kvnode.api.gate import Gate
@@ -24,7 +25,6 @@ from kvnode.api.load.flow import USER
 from kvnode.api.load.usage import OTHER, PART
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import REQUEST_OVERHEAD_BYTES, StreamCall
-from kvnode.api.services.readers import Reader
 from kvnode.api.services.watch_room import STREAM_BYTES, WatchRoom, watch_bytes
 from kvnode.api.streams import Streams, parse
 from kvnode.auth.errors import AuthError, InvalidTokenError, LoginNeededError, UserEmptyError

@@ -18,13 +18,13 @@ from kvnode.base.steps import Steps
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.hashing import RevisionHash, hash_state
 from kvnode.mvcc.watch import WatchHub
-from kvnode.server.auth_changes import AuthChanges
+from kvnode.server.auth.changes import AuthChanges
+from kvnode.server.auth.tokens import Tokens
 from kvnode.server.core.replica import Replica
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.errors import DiskFullError
 from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.stats import MemberStats
-from kvnode.server.tokens import Tokens
 from kvnode.storage.errors import StorageFullError
 
 __all__ = ["State"]

@@ -35,6 +35,7 @@ from kvnode.raft.config import RaftConfig
 from kvnode.raft.raw_node import RawNode
 from kvnode.raft.ready import Role
 from kvnode.raft.types import ConfChangeKind, Entry, EntryKind, MemberId, encode_conf_change
+from kvnode.server.auth.tokens import make_tokens
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.proposals import Proposals
 from kvnode.server.core.replica import Replica
@@ -43,7 +44,6 @@ from kvnode.server.errors import BadLeaderTransfereeError
 from kvnode.server.follow.relay import Relay
 from kvnode.server.memory.clients import MemoryBudget
 from kvnode.server.stats import MemberStats
-from kvnode.server.tokens import make_tokens
 from kvnode.status import KvError
 from kvnode.storage.engine import Engine
 from kvnode.storage.log_store import LogStore

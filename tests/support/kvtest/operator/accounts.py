@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
 from kvclient.tokens import Credentials
-from kvnode.api.user_hold import AWAITED_ROLE_VARIABLE
+from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import CLUSTERS, PODS, SECRETS, USERS, Manifest
 from kvoperator.errors import MemberError

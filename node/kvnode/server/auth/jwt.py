@@ -75,7 +75,7 @@ class _Verified(NamedTuple):
 
 
 class JwtTokens:
-    """``server.tokens.Tokens`` with JSON web tokens (RFC 7519).
+    """``server.auth.tokens.Tokens`` with JSON web tokens (RFC 7519).
 
     Claims, as in etcd: ``username``, ``revision``, ``exp``.  etcd ignores ``_PASSWORD_CLAIM``.
     """

@@ -2,7 +2,7 @@
 
 There are two kinds.  A simple token is a random word that every member learns from the log and keeps in
 memory.  It is lost at a restart, and expires when it is not used for a while.  A signed token
-(``server.jwt``) can be checked without being stored.
+(``server.auth.jwt``) can be checked without being stored.
 """
 
 import secrets
@@ -163,7 +163,7 @@ def make_tokens(config: NodeConfig, now_s: Callable[[], float]) -> Tokens:
     """
     if isinstance(config.auth_token, JwtConfig):
         # Imported only when needed, because cryptography takes long to load.
-        from kvnode.server.jwt import JwtTokens
+        from kvnode.server.auth.jwt import JwtTokens
 
         return JwtTokens(config.auth_token)
     return SimpleTokens(config.auth_token_ttl_s, now_s)

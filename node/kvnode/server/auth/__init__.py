@@ -1,0 +1,1 @@
+"""Issues and checks tokens.  Users and roles are replicated state, in ``kvnode.auth``."""
