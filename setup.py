@@ -54,8 +54,8 @@ server/core/reactions server/core/reads server/core/replica server/core/stamper 
 server/core/storage_thread server/memory/data server/peer_side server/unapplied server/upkeep/log_compaction
 storage/keyspace storage/leveldb storage/leveldb_errors storage/leveldb_views storage/located
 storage/log_store storage/references storage/seal storage/value_reader storage/value_space storage/values
-storage/wal storage/wal_format storage/wal_recovery transport/codec transport/connection transport/frames
-transport/link transport/listener transport/peers
+storage/wal/engine storage/wal/recovery storage/wal/segments transport/codec transport/connection
+transport/frames transport/link transport/listener transport/peers
 """.split()  # noqa: SIM905 - shorter than a list
 
 

@@ -84,7 +84,7 @@ def test_the_costs_include_children(tmp_path: Path) -> None:
         "kvnode.apply.writes.STEP_VALUES",
         "kvnode.mvcc.store.Store.put",
         "kvnode.mvcc.loading.KeyIndex",
-        "kvnode.storage.wal.os",
+        "kvnode.storage.wal.engine.os",
     ],
 )
 def test_a_patch_that_compiled_code_cannot_see_fails(monkeypatch: pytest.MonkeyPatch, name: str) -> None:

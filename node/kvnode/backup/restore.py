@@ -38,7 +38,7 @@ from kvnode.storage.keyspace import (
 from kvnode.storage.layout import is_own_link
 from kvnode.storage.seal import FIRST_REVISION, seal_record
 from kvnode.storage.snapshots import SnapshotSource
-from kvnode.storage.wal import segment_files
+from kvnode.storage.wal.engine import segment_files
 
 __all__ = ["RestoreResult", "RestoreTargetError", "restore"]
 

@@ -86,8 +86,8 @@ from kvnode.storage.member_folder import (
 )
 from kvnode.storage.run_count import refuse_other_folder
 from kvnode.storage.seal import FIRST_REVISION, read_seal
-from kvnode.storage.wal import segment_files
-from kvnode.storage.wal_note import NOTE
+from kvnode.storage.wal.engine import segment_files
+from kvnode.storage.wal.sync_marker import NOTE
 from kvnode.system import lock_file
 
 __all__ = [

@@ -9,7 +9,7 @@ from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_unfinished_index
 from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.leveldb_binding import require_leveldb
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 
 __all__ = ["DiskEngines"]
 

@@ -22,7 +22,7 @@ from typing import Final
 
 from kvnode.storage.directories import TEMPORARY_SUFFIX, is_directory, sync_directory
 from kvnode.storage.log_owner import owner_of_state
-from kvnode.storage.wal import segment_files
+from kvnode.storage.wal.engine import segment_files
 
 __all__ = [
     "FOUNDED",

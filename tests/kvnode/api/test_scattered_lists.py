@@ -12,7 +12,7 @@ from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.read import range_read
 from kvnode.storage.leveldb import LevelDbEngine
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.served_member import serve

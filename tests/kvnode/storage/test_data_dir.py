@@ -27,7 +27,7 @@ from kvnode.storage.errors import (
 )
 from kvnode.storage.identity import Identity, _checksum
 from kvnode.storage.leveldb import LevelDbEngine
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.waiting import DEADLINE_S
 
 IDENTITY = Identity(cluster_id=0xC1, member_id=0xA1)

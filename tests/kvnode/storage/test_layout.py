@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 from kvnode.raft.storage import genesis
-from kvnode.storage import layout, member_folder, wal
+from kvnode.storage import layout, member_folder
 from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLockedError, StorageError
@@ -18,6 +18,7 @@ from kvnode.storage.inspection import inspect
 from kvnode.storage.layout import HOME
 from kvnode.storage.member_folder import make_member_folder
 from kvnode.storage.seal import seal_record
+from kvnode.storage.wal import engine as wal
 
 NAMES = ["founded", "identity.json", "log", "new-cluster", "state-1"]
 

@@ -22,7 +22,7 @@ from kvnode.storage.identity import Identity
 from kvnode.storage.keyspace import LOG_OWNER
 from kvnode.storage.log_owner import owner_of_state
 from kvnode.storage.seal import seal_record
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 
 
 @pytest.fixture(autouse=True)

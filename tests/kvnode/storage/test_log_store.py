@@ -16,7 +16,7 @@ from kvnode.storage.engine import LogEngine
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import LOG_BASE, LOG_GENERATION, LOG_HARD_STATE, LOG_SNAPSHOT, log_entry_key
 from kvnode.storage.log_store import LogStore, decode_snapshot_metadata, encode_snapshot_metadata
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.effort import effort
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.memory_log import MemoryLogStorage

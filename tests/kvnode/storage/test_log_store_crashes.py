@@ -10,7 +10,7 @@ from kvnode.raft.storage import genesis
 from kvnode.raft.types import ConfState, Entry, EntryKind, HardState, MemberId, SnapshotMetadata
 from kvnode.storage.errors import StorageClosedError, StorageCorruptError, StorageError
 from kvnode.storage.log_store import LogStore
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.memory_log import MemoryLogStorage
 

@@ -12,7 +12,7 @@ from kvnode.storage.keyspace import revision_key, seal_key
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.references import joined
 from kvnode.storage.values import LARGE_BYTES, VALUES
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 
 KEYS = [revision_key(main, sub) for main in range(2, 102) for sub in range(3)]
 MISSING = set(KEYS[5::40])

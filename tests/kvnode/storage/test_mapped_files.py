@@ -19,7 +19,7 @@ from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.references import joined
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.mappings import mapped_values, require_cached_reads
 
 RECORDS = {

@@ -26,7 +26,7 @@ from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX
 from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.values import LARGE_BYTES, VALUES
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.effort import effort
 from kvtest.members.disk_state import Member, revisions
 from kvtest.members.reading import encode_range

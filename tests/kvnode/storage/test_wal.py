@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kvnode.storage import wal
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
     StorageError,
 )
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal import engine as wal
+from kvnode.storage.wal.engine import WalEngine
 from kvtest import full_disk
 from kvtest.effort import effort
 from kvtest.members.memory_engine import MemoryEngine
@@ -582,7 +582,7 @@ import sys
 from kvnode.raft.storage import genesis
 from kvnode.raft.types import Entry, EntryKind, HardState
 from kvnode.storage.log_store import LogStore
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 
 engine = WalEngine(sys.argv[1], create=False, segment_bytes=8192)
 log = LogStore.open(engine)

@@ -8,10 +8,10 @@ from contextlib import closing
 
 import pytest
 from kvclient import Client
-from kvnode.storage import wal_note
 from kvnode.storage.errors import StorageCorruptError
-from kvnode.storage.wal import WalEngine, segment_files
-from kvnode.storage.wal_note import NOTE, read_note
+from kvnode.storage.wal import sync_marker as wal_note
+from kvnode.storage.wal.engine import WalEngine, segment_files
+from kvnode.storage.wal.sync_marker import NOTE, read_note
 from kvtest.effort import effort
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, wait_until

@@ -10,7 +10,7 @@ import sys
 
 from kvnode.storage.errors import StorageClosedError, StorageFullError
 from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 
 __all__ = ["main"]
 

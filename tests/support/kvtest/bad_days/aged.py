@@ -9,12 +9,13 @@ from kvnode.apply.membership import MemberRecord
 from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.raft.storage import genesis
 from kvnode.server.cluster.ids import cluster_id, founding_member_ids
-from kvnode.storage import wal, wal_format
 from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.identity import Identity
 from kvnode.storage.seal import seal_record
+from kvnode.storage.wal import engine as wal
+from kvnode.storage.wal import segments as wal_format
 
 __all__ = ["create_aged", "first_count"]
 

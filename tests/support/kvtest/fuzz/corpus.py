@@ -17,7 +17,7 @@ from kvnode.raft.types import ConfChange, ConfChangeKind, Entry, EntryKind, Hard
 from kvnode.rpc.http2 import frames as h2
 from kvnode.rpc.http2.connection import Connection
 from kvnode.storage.log_store import LogStore
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvnode.transport.codec import encode_message
 from kvnode.transport.frames import RESPONSE_HEAD, FrameType, frame, request_frame
 from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReason

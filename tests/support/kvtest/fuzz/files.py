@@ -21,7 +21,7 @@ from kvnode.storage.engine import LogEngine
 from kvnode.storage.errors import SnapshotError, StorageCorruptError, StorageError
 from kvnode.storage.log_store import LogStore, StoredLog
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotReader, SnapshotSummary, SnapshotWriter
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.fuzz import formats
 from kvtest.fuzz.streams import same_in_any_pieces
 from kvtest.members.memory_engine import MemoryEngine

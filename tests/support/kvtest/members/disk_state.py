@@ -15,7 +15,7 @@ from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.leveldb_copy import copy_database
 from kvnode.storage.values import VALUES
-from kvnode.storage.wal import WalEngine
+from kvnode.storage.wal.engine import WalEngine
 from kvtest.members.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine
 
 #: When the log deletes a segment, it may move live entries of up to 1/32 of this size.

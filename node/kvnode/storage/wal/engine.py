@@ -36,7 +36,8 @@ from kvnode.storage.errors import (
     error_for,
 )
 from kvnode.storage.values import Location
-from kvnode.storage.wal_format import (
+from kvnode.storage.wal.recovery import keep_dropped, load_segment
+from kvnode.storage.wal.segments import (
     CONTINUED,
     EMPTY_RECORD_BYTES,
     END_MARK,
@@ -55,8 +56,7 @@ from kvnode.storage.wal_format import (
     path_of,
     read_bytes,
 )
-from kvnode.storage.wal_note import NoteWriter, read_note
-from kvnode.storage.wal_recovery import keep_dropped, load_segment
+from kvnode.storage.wal.sync_marker import NoteWriter, read_note
 from kvnode.system import sync_data
 
 __all__ = ["WalBatch", "WalEngine", "segment_files", "segment_size_bytes"]

@@ -25,7 +25,7 @@ import google_crc32c
 
 from kvnode.storage.directories import sync_directory
 from kvnode.storage.errors import StorageCorruptError, error_for
-from kvnode.storage.wal_note import HEAD_BYTES
+from kvnode.storage.wal.sync_marker import HEAD_BYTES
 from kvnode.system import allocate
 
 __all__ = [

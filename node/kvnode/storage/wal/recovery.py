@@ -20,7 +20,7 @@ import google_crc32c
 
 from kvnode.storage.directories import replacing
 from kvnode.storage.errors import StorageCorruptError
-from kvnode.storage.wal_format import (
+from kvnode.storage.wal.segments import (
     CONTINUED,
     EMPTY_RECORD_BYTES,
     HEADER_BYTES,
@@ -35,7 +35,7 @@ from kvnode.storage.wal_format import (
     operations_at,
     read_bytes,
 )
-from kvnode.storage.wal_note import SyncedEnd
+from kvnode.storage.wal.sync_marker import SyncedEnd
 
 __all__ = ["keep_dropped", "load_segment"]
 
