@@ -37,7 +37,7 @@ from kvnode.compiled import is_compiled
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.raft.types import Entry, EntryKind
 from kvnode.storage.leveldb import LevelDbEngine
-from kvnode.storage.values import Location
+from kvnode.storage.values.files import Location
 
 STAGES = ("apply", "events", "compaction")
 #: What `--parts` turns off, one at a time. The journal is a part of the cache.

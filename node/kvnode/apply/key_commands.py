@@ -58,7 +58,7 @@ from kvnode.pb.rpc_pb2 import (
 from kvnode.read.txn import MAX_RESPONSE_BYTES, check_branch, choose_branch
 from kvnode.status import KvError
 from kvnode.storage.engine import WriteBatch
-from kvnode.storage.values import LARGE_BYTES
+from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["ApplyResult", "KeyCommands"]
 

@@ -5,7 +5,7 @@ that record on to its event and the record's sizes to the ``journal``, so neithe
 keys and records that were read have no such object, only the record.
 
 A record is *held* either whole, or as the engine has stored it, with a reference in place of its value (see
-``storage.references``).  A reference takes little memory, and saves the look-up in LevelDB.
+``storage.values.references``).  A reference takes little memory, and saves the look-up in LevelDB.
 
 All of this is a cache: no answer, event, hash or stored byte depends on what it has.
 """
@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 from kvnode.base.dictionaries import shrunk
 from kvnode.mvcc.journal import NEW_KEY, Journal, sizes_of
 from kvnode.mvcc.revision import scattered
-from kvnode.storage.references import outline_size
+from kvnode.storage.values.references import outline_size
 
 __all__ = ["MOST_BYTES", "BusyKeys"]
 

@@ -42,9 +42,9 @@ from kvnode.raft.types import Index, Term
 from kvnode.storage.engine import Engine, Prefetch, WriteBatch
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import is_seal_key, revision_key
-from kvnode.storage.references import Record, without_value
 from kvnode.storage.seal import read_seal, seal_record
-from kvnode.storage.values import LARGE_BYTES
+from kvnode.storage.values.files import LARGE_BYTES
+from kvnode.storage.values.references import Record, without_value
 
 __all__ = ["Store"]
 

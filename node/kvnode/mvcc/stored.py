@@ -16,7 +16,7 @@ from kvnode.mvcc.revision import MAIN_SHIFT, extended, is_tombstone, key_of, key
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
-from kvnode.storage.references import Record
+from kvnode.storage.values.references import Record
 
 __all__ = ["Batches", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate", "records_ahead"]
 

@@ -36,7 +36,7 @@ from kvnode.mvcc.watchers import (
     WatcherIndex,
     WatchSpec,
 )
-from kvnode.storage.references import whole_size
+from kvnode.storage.values.references import whole_size
 
 __all__ = ["CATCH_UP_REVISIONS", "Sink", "WatchHub", "WatchSpec", "Watcher"]
 

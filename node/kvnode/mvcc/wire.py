@@ -7,7 +7,7 @@ and messages, ``number << 3`` for numbers.  ``records`` encodes the records and 
 from typing import Any, Final
 
 from kvnode.mvcc.records import varint
-from kvnode.storage.references import Record, SplitRecord
+from kvnode.storage.values.references import Record, SplitRecord
 
 __all__ = [
     "KVS",

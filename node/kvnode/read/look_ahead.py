@@ -12,7 +12,7 @@ from kvnode.mvcc.revision import Versions, extended, keys_of, versions_of
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import STEP_KEYS, RangeRead, has_filter, versions_at
 from kvnode.read.ranges import stop_of
-from kvnode.storage.values import LARGE_BYTES
+from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["LookAhead", "is_later_page"]
 

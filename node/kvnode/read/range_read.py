@@ -25,7 +25,7 @@ from kvnode.mvcc.wire import KVS, encode_ending, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
 from kvnode.status import KvError
-from kvnode.storage.references import Record, joined
+from kvnode.storage.values.references import Record, joined
 
 __all__ = [
     "SHORT_BYTES",

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Protocol, TypeAlias
 
 from kvnode.base.steps import Steps
-from kvnode.storage.located import LocatedRecords
-from kvnode.storage.references import Record
+from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.references import Record
 
 __all__ = [
     "PREFETCH_RECORDS",

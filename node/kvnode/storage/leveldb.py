@@ -46,18 +46,18 @@ from kvnode.storage.leveldb_info import InfoLog
 from kvnode.storage.leveldb_recovery import recover
 from kvnode.storage.leveldb_sync import LogSyncer
 from kvnode.storage.leveldb_views import InUse, LevelDbSnapshot, LevelDbView
-from kvnode.storage.located import LocatedRecords
-from kvnode.storage.page_cache import warm
-from kvnode.storage.references import is_reference, without_value
 from kvnode.storage.seal import discard_unsealed, read_seal
-from kvnode.storage.value_space import (
+from kvnode.storage.values.files import SegmentedLog, ValueFile, ValueFiles, counted_bytes
+from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.page_cache import warm
+from kvnode.storage.values.references import is_reference, without_value
+from kvnode.storage.values.space import (
     Extent,
     References,
     check_files,
     files_to_check,
     files_to_move,
 )
-from kvnode.storage.values import SegmentedLog, ValueFile, ValueFiles, counted_bytes
 
 __all__ = ["STATE_OPTIONS", "LevelDbBatch", "LevelDbEngine", "LevelDbOptions"]
 

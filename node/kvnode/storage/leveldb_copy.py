@@ -26,7 +26,7 @@ from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.leveldb_files import Manifest, logs_of
 from kvnode.storage.leveldb_recovery import recover
 from kvnode.storage.leveldb_sync import NOTE
-from kvnode.storage.values import VALUES
+from kvnode.storage.values.files import VALUES
 
 __all__ = ["DatabaseChangedError", "copy_database"]
 

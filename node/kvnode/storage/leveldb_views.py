@@ -21,9 +21,16 @@ from kvnode.storage.errors import (
 from kvnode.storage.keyspace import split_revision_key
 from kvnode.storage.leveldb_binding import plyvel
 from kvnode.storage.leveldb_errors import raise_for_read
-from kvnode.storage.references import Record, SplitRecord, is_reference, joined, whole_size, without_value
-from kvnode.storage.value_reader import ValueReader
-from kvnode.storage.values import ValueFiles
+from kvnode.storage.values.files import ValueFiles
+from kvnode.storage.values.reader import ValueReader
+from kvnode.storage.values.references import (
+    Record,
+    SplitRecord,
+    is_reference,
+    joined,
+    whole_size,
+    without_value,
+)
 
 __all__ = ["InUse", "LevelDbSnapshot", "LevelDbView"]
 

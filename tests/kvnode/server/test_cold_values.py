@@ -15,7 +15,9 @@ from kvnode.base.steps import MAX_STEP_S, finish
 from kvnode.mvcc.hashing import RevisionHash
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.member import Member
-from kvnode.storage import page_cache, value_reader, values
+from kvnode.storage.values import files as values
+from kvnode.storage.values import page_cache
+from kvnode.storage.values import reader as value_reader
 from kvtest.members.local_member import local_config
 from kvtest.members.served_member import WatchStream, serve
 from kvtest.members.silence import Silence

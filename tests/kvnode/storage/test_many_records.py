@@ -10,8 +10,8 @@ from kvnode.mvcc.records import encode_record
 from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key, seal_key
 from kvnode.storage.leveldb import LevelDbEngine
-from kvnode.storage.references import joined
-from kvnode.storage.values import LARGE_BYTES, VALUES
+from kvnode.storage.values.files import LARGE_BYTES, VALUES
+from kvnode.storage.values.references import joined
 from kvnode.storage.wal.engine import WalEngine
 
 KEYS = [revision_key(main, sub) for main in range(2, 102) for sub in range(3)]

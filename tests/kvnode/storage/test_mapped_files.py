@@ -13,12 +13,13 @@ from unittest.mock import Mock
 import pytest
 from kvnode.base.steps import finish
 from kvnode.mvcc.records import encode_record
-from kvnode.storage import mapped_files, values
 from kvnode.storage.engine import RevisionsView
 from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key
 from kvnode.storage.leveldb import LevelDbEngine
-from kvnode.storage.references import joined
+from kvnode.storage.values import files as values
+from kvnode.storage.values import mapped_files
+from kvnode.storage.values.references import joined
 from kvnode.storage.wal.engine import WalEngine
 from kvtest.mappings import mapped_values, require_cached_reads
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from kvnode.base.steps import finish
 from kvnode.pb import rpc_pb2 as rpc
-from kvnode.storage import value_space
 from kvnode.storage.directories import make_directory
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.leveldb_recovery import recover
 from kvnode.storage.leveldb_sync import NOTE
+from kvnode.storage.values import space as value_space
 from kvtest.effort import effort
 from kvtest.members.disk_state import Twins
 

@@ -5,7 +5,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from kvnode.storage.values import VALUES
+from kvnode.storage.values.files import VALUES
 
 __all__ = ["mapped_values", "require_cached_reads"]
 

@@ -39,7 +39,7 @@ from kvnode.read.range_read import RangeRead
 from kvnode.read.txn import TxnRead
 from kvnode.server.errors import TooManyRequestsError
 from kvnode.server.unexpected import refusal_for
-from kvnode.storage.values import LARGE_BYTES
+from kvnode.storage.values.files import LARGE_BYTES
 
 __all__ = ["LongRanges"]
 

@@ -34,7 +34,7 @@ from kvnode.mvcc.wire import encode_ending, stream_prefix
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import RangeRead, has_filter
 from kvnode.status import StatusCode
-from kvnode.storage.values import LARGE_BYTES
+from kvnode.storage.values.files import LARGE_BYTES
 
 if TYPE_CHECKING:
     from kvnode.server.member import Member

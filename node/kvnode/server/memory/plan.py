@@ -33,7 +33,7 @@ class Plan(NamedTuple):
     buffers: int
     #: Small, because LevelDB maps its tables, and caches only compressed blocks, which we don't write.
     block_cache: int
-    #: See ``storage.located``.
+    #: See ``storage.values.located``.
     located: int
     #: Clients always have this, and borrow what the data doesn't need.
     clients: int

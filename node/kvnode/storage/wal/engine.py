@@ -35,7 +35,7 @@ from kvnode.storage.errors import (
     StorageError,
     error_for,
 )
-from kvnode.storage.values import Location
+from kvnode.storage.values.files import Location
 from kvnode.storage.wal.recovery import keep_dropped, load_segment
 from kvnode.storage.wal.segments import (
     CONTINUED,

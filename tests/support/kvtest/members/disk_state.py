@@ -14,7 +14,7 @@ from kvnode.storage.engine import ReadView
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
 from kvnode.storage.leveldb import LevelDbEngine
 from kvnode.storage.leveldb_copy import copy_database
-from kvnode.storage.values import VALUES
+from kvnode.storage.values.files import VALUES
 from kvnode.storage.wal.engine import WalEngine
 from kvtest.members.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine
 
@@ -123,7 +123,7 @@ class Member:
         shutil.rmtree(self.directory / "state")
         self.state = LevelDbEngine(self.directory / "state", create=True, log=self.log)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("kvnode.storage.values.LOADED_FILE_BYTES", 20_000)
+            patch.setattr("kvnode.storage.values.files.LOADED_FILE_BYTES", 20_000)
             for first in range(0, len(records), 5):
                 self.state.load(records[first : first + 5])
         self.sync()

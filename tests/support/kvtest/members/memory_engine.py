@@ -11,8 +11,8 @@ from typing import Final
 
 from kvnode.base.steps import Step, Steps
 from kvnode.storage.errors import StorageClosedError, StorageError, StorageFullError
-from kvnode.storage.located import LocatedRecords
-from kvnode.storage.references import Record
+from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.references import Record
 from sortedcontainers import SortedDict
 
 __all__ = ["Faults", "MemoryBatch", "MemoryEngine", "MemorySnapshot"]

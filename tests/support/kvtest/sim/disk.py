@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_unfinished_index
-from kvnode.storage.references import is_put_key
 from kvnode.storage.seal import discard_unsealed
+from kvnode.storage.values.references import is_put_key
 from kvtest.members.memory_engine import MemoryEngine, MemorySnapshot
 
 if TYPE_CHECKING:

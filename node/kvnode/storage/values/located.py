@@ -4,7 +4,7 @@ from itertools import islice
 from typing import Final
 
 from kvnode.base.dictionaries import shrunk
-from kvnode.storage.references import is_reference
+from kvnode.storage.values.references import is_reference
 
 __all__ = ["LocatedRecords"]
 

@@ -18,8 +18,8 @@ from typing import Final, TypeAlias
 from kvnode.base.steps import Steps
 from kvnode.storage.errors import DAMAGE_ERRORS
 from kvnode.storage.file_systems import BLOCK_BYTES, punch_hole
-from kvnode.storage.references import place_of
-from kvnode.storage.values import ValueFile, ValueFiles, counted_bytes
+from kvnode.storage.values.files import ValueFile, ValueFiles, counted_bytes
+from kvnode.storage.values.references import place_of
 
 __all__ = [
     "Extent",

@@ -39,10 +39,10 @@ from kvnode.storage.engine import Prefetch, Reading
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.file_systems import BLOCK_BYTES, can_punch_holes, keeps_punched_space
 from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_key
-from kvnode.storage.located import LocatedRecords
-from kvnode.storage.mapped_files import MappedFiles
-from kvnode.storage.page_cache import FileRange, drop_from_cache, prefetch
-from kvnode.storage.references import REFERENCE, is_put_key, place_of, with_reference
+from kvnode.storage.values.located import LocatedRecords
+from kvnode.storage.values.mapped_files import MappedFiles
+from kvnode.storage.values.page_cache import FileRange, drop_from_cache, prefetch
+from kvnode.storage.values.references import REFERENCE, is_put_key, place_of, with_reference
 from kvnode.system import sync_data
 
 __all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "counted_bytes"]

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from kvnode.storage.errors import StorageCorruptError, error_for
 from kvnode.storage.file_systems import BLOCK_BYTES
-from kvnode.storage.mapped_files import MAX_EXTENTS, PAGE_SHIFT
-from kvnode.storage.page_cache import drop_from_cache
-from kvnode.storage.references import SplitRecord
-from kvnode.storage.values import ValueFiles
+from kvnode.storage.values.files import ValueFiles
+from kvnode.storage.values.mapped_files import MAX_EXTENTS, PAGE_SHIFT
+from kvnode.storage.values.page_cache import drop_from_cache
+from kvnode.storage.values.references import SplitRecord
 
 __all__ = ["ValueReader"]
 

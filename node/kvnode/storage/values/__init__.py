@@ -1,0 +1,1 @@
+"""Large values, which stay in files outside LevelDB.  ``files`` explains the design."""
