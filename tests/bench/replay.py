@@ -36,7 +36,7 @@ from kvnode.cli.allocator import keep_freed_memory
 from kvnode.compiled import is_compiled
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.raft.types import Entry, EntryKind
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.values.files import Location
 
 STAGES = ("apply", "events", "compaction")

@@ -15,7 +15,7 @@ from kvnode.apply.time_lookup import TimeLookup
 from kvnode.apply.time_map import TimeMap
 from kvnode.pb.history_records_pb2 import LeaderStamp
 from kvnode.storage.keyspace import REVISION_PREFIX
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from load import Connection, closed_loop
 from servers import Cluster, running_cluster
 from sweeps import all_ready, connected, reads_and_writes

@@ -366,7 +366,7 @@ def test_the_termination_message_is_one_json_object(
 
 @pytest.mark.costly
 def test_the_operator_does_not_load_what_only_the_agent_needs() -> None:
-    heavy = ("obstore", "kvnode.storage.leveldb")
+    heavy = ("obstore", "kvnode.storage.leveldb.engine")
     code = f"import sys, kvoperator.runtime.run; print([name for name in {heavy} if name in sys.modules])"
     done = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=DEADLINE_S

@@ -25,7 +25,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     gc.disable()
     try:
         # Imported only now, because these imports make most of these objects.
-        from kvnode.storage.leveldb_binding import require_leveldb
+        from kvnode.storage.leveldb.binding import require_leveldb
 
         require_leveldb()
         from kvnode.cli.command import run

@@ -7,8 +7,8 @@ from pathlib import Path
 from kvnode.storage.engine import LogEngine
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_unfinished_index
-from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
-from kvnode.storage.leveldb_binding import require_leveldb
+from kvnode.storage.leveldb.binding import require_leveldb
+from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 
 __all__ = ["DiskEngines"]

@@ -16,7 +16,7 @@ from kvnode.storage.engine import Engine
 from kvnode.storage.errors import DataDirectoryLostError
 from kvnode.storage.identity import Identity, read_identity
 from kvnode.storage.layout import LOG, STATE_PREFIX, place
-from kvnode.storage.leveldb_copy import copy_database
+from kvnode.storage.leveldb.live_copy import copy_database
 from kvnode.storage.log_store import StoredLog
 
 __all__ = ["Inspection", "inspect"]

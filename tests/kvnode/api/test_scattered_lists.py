@@ -11,7 +11,7 @@ from kvnode.mvcc import stored
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.read import range_read
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.members.memory_engine import MemoryEngine

@@ -9,7 +9,7 @@ from kvnode.mvcc import store
 from kvnode.mvcc.events import StoredChanges
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvtest.members.state_machine import StateMachine
 
 ALL = {"key": b"k", "range_end": b"l"}

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kvnode.storage.engine import Engine
-from kvnode.storage.leveldb import LevelDbEngine, LevelDbOptions
+from kvnode.storage.leveldb.engine import LevelDbEngine, LevelDbOptions
 from kvtest.members.memory_engine import MemoryEngine
 
 #: So small that a few thousand records make several tables.

@@ -26,7 +26,7 @@ from kvnode.storage.errors import (
     StorageError,
 )
 from kvnode.storage.identity import Identity, _checksum
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 from kvtest.waiting import DEADLINE_S
 

@@ -16,7 +16,7 @@ from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.identity import Identity
-from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
+from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
 
 OPTIONS = replace(STATE_OPTIONS, write_buffer_bytes=64 << 10, max_file_bytes=1 << 20)
 RECORDS = {b"k%05d" % number: b"v" * 1000 for number in range(3000)}
@@ -70,7 +70,7 @@ def test_a_read_without_descriptors_is_no_damage(engine: LevelDbEngine) -> None:
 @pytest.fixture
 def no_open_table(monkeypatch: pytest.MonkeyPatch) -> None:
     """A scan that reaches an open table reports the earlier error. Otherwise it seems to be at its end."""
-    monkeypatch.setattr("kvnode.storage.leveldb.discard_unsealed", lambda _: None)
+    monkeypatch.setattr("kvnode.storage.leveldb.engine.discard_unsealed", lambda _: None)
 
 
 @pytest.mark.sources

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from kvnode.storage.errors import StorageCorruptError, StorageError
-from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
-from kvnode.storage.leveldb_copy import copy_database
+from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
+from kvnode.storage.leveldb.live_copy import copy_database
 
 # Small, so that logs and tables come and go all the time.
 BUSY = replace(STATE_OPTIONS, write_buffer_bytes=64 << 10, max_file_bytes=64 << 10)

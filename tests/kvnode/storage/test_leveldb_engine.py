@@ -21,8 +21,8 @@ from kvnode.storage.errors import (
     StorageError,
     StorageLockedError,
 )
-from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine, LevelDbOptions
-from kvnode.storage.leveldb_sync import NOTE
+from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine, LevelDbOptions
+from kvnode.storage.leveldb.sync import NOTE
 from kvtest import full_disk
 from kvtest.waiting import DEADLINE_S
 

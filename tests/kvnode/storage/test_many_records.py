@@ -9,7 +9,7 @@ import pytest
 from kvnode.mvcc.records import encode_record
 from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key, seal_key
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.values.files import LARGE_BYTES, VALUES
 from kvnode.storage.values.references import joined
 from kvnode.storage.wal.engine import WalEngine

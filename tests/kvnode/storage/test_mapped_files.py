@@ -16,7 +16,7 @@ from kvnode.mvcc.records import encode_record
 from kvnode.storage.engine import RevisionsView
 from kvnode.storage.errors import StorageClosedError, StorageCorruptError
 from kvnode.storage.keyspace import revision_key
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.values import files as values
 from kvnode.storage.values import mapped_files
 from kvnode.storage.values.references import joined

@@ -10,8 +10,8 @@ from kvnode.base.steps import finish
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.storage.directories import make_directory
 from kvnode.storage.errors import StorageCorruptError
-from kvnode.storage.leveldb_recovery import recover
-from kvnode.storage.leveldb_sync import NOTE
+from kvnode.storage.leveldb.recovery import recover
+from kvnode.storage.leveldb.sync import NOTE
 from kvnode.storage.values import space as value_space
 from kvtest.effort import effort
 from kvtest.members.disk_state import Twins

@@ -20,7 +20,7 @@ from kvnode.storage.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import SnapshotError, StorageError
 from kvnode.storage.keyspace import alarm_key, lease_key, meta_key, removed_key
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter
 from kvtest.members.memory_engine import MemoryEngine
 

@@ -17,7 +17,7 @@ from kvnode.storage.keyspace import (
     split_revision_key,
     split_seal_key,
 )
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.seal import FIRST_REVISION, Seal, read_seal, seal_record
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine

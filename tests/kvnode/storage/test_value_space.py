@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from kvnode.base.steps import finish
 from kvnode.pb import rpc_pb2 as rpc
-from kvnode.storage.leveldb_info import InfoLog
+from kvnode.storage.leveldb.info_log import InfoLog
 from kvnode.storage.values import space as value_space
 from kvnode.storage.values.files import VALUES
 from kvtest.members.disk_state import SEGMENT_BYTES, Twins

@@ -20,11 +20,11 @@ from kvnode.mvcc.view import View
 from kvnode.pb import kv_pb2 as kv
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.read.range_read import RangeRead
-from kvnode.storage import garbage
 from kvnode.storage.engine import Snapshot
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.keyspace import REVISION_PREFIX
-from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
+from kvnode.storage.leveldb import garbage
+from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.values import files as values
 from kvnode.storage.values import mapped_files, page_cache
 from kvnode.storage.values.files import LARGE_BYTES, VALUES

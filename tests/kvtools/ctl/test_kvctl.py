@@ -376,7 +376,7 @@ def test_snapshot_status_refuses_other_files(kvctl: Kvctl, tmp_path: Path) -> No
 def test_help_loads_neither_grpc_nor_rich() -> None:
     script = (
         "import sys, kvtools.ctl.app as app; code = app.run(['--help']); "
-        "slow = {'grpc', 'rich', 'google.protobuf', 'kvnode.storage.leveldb'} & set(sys.modules); "
+        "slow = {'grpc', 'rich', 'google.protobuf', 'kvnode.storage.leveldb.engine'} & set(sys.modules); "
         "sys.exit(f'{code} {slow}' if code or slow else 0)"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=False)

@@ -14,7 +14,7 @@ from kvnode.cli import main
 from kvnode.server.upkeep.disk import RESERVE_BYTES, Disk
 from kvnode.storage.errors import StorageError, StorageFullError
 from kvnode.storage.layout import HOME
-from kvnode.storage.leveldb import LevelDbEngine
+from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 
 __all__ = ["COMMAND", "fail_sync", "fill", "heal", "leave_room", "stall"]

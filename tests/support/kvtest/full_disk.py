@@ -9,7 +9,7 @@ import signal
 import sys
 
 from kvnode.storage.errors import StorageClosedError, StorageFullError
-from kvnode.storage.leveldb import STATE_OPTIONS, LevelDbEngine
+from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 
 __all__ = ["main"]

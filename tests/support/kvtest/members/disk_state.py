@@ -12,8 +12,8 @@ from kvnode.pb import rpc_pb2 as rpc
 from kvnode.raft.types import Entry
 from kvnode.storage.engine import ReadView
 from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, log_entry_key
-from kvnode.storage.leveldb import LevelDbEngine
-from kvnode.storage.leveldb_copy import copy_database
+from kvnode.storage.leveldb.engine import LevelDbEngine
+from kvnode.storage.leveldb.live_copy import copy_database
 from kvnode.storage.values.files import VALUES
 from kvnode.storage.wal.engine import WalEngine
 from kvtest.members.state_machine import CLUSTER_ID, FIRST_MEMBER, StateMachine

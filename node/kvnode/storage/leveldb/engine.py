@@ -37,15 +37,15 @@ from kvnode.storage.errors import (
     StorageFullError,
     error_for,
 )
-from kvnode.storage.garbage import BUCKET_REVISIONS, Part, parts_to_rewrite
 from kvnode.storage.keyspace import split_revision_key
-from kvnode.storage.leveldb_binding import plyvel
-from kvnode.storage.leveldb_errors import raise_for_read, storage_error, text_of
-from kvnode.storage.leveldb_files import logs_of
-from kvnode.storage.leveldb_info import InfoLog
-from kvnode.storage.leveldb_recovery import recover
-from kvnode.storage.leveldb_sync import LogSyncer
-from kvnode.storage.leveldb_views import InUse, LevelDbSnapshot, LevelDbView
+from kvnode.storage.leveldb.binding import plyvel
+from kvnode.storage.leveldb.errors import raise_for_read, storage_error, text_of
+from kvnode.storage.leveldb.files import logs_of
+from kvnode.storage.leveldb.garbage import BUCKET_REVISIONS, Part, parts_to_rewrite
+from kvnode.storage.leveldb.info_log import InfoLog
+from kvnode.storage.leveldb.recovery import recover
+from kvnode.storage.leveldb.sync import LogSyncer
+from kvnode.storage.leveldb.views import InUse, LevelDbSnapshot, LevelDbView
 from kvnode.storage.seal import discard_unsealed, read_seal
 from kvnode.storage.values.files import SegmentedLog, ValueFile, ValueFiles, counted_bytes
 from kvnode.storage.values.located import LocatedRecords

@@ -13,7 +13,7 @@ from kvnode.storage.errors import (
     StorageFullError,
     StorageLockedError,
 )
-from kvnode.storage.leveldb_binding import plyvel
+from kvnode.storage.leveldb.binding import plyvel
 
 __all__ = ["raise_for_read", "storage_error", "text_of"]
 

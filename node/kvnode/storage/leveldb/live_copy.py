@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.storage.errors import StorageCorruptError, StorageError
-from kvnode.storage.leveldb_files import Manifest, logs_of
-from kvnode.storage.leveldb_recovery import recover
-from kvnode.storage.leveldb_sync import NOTE
+from kvnode.storage.leveldb.files import Manifest, logs_of
+from kvnode.storage.leveldb.recovery import recover
+from kvnode.storage.leveldb.sync import NOTE
 from kvnode.storage.values.files import VALUES
 
 __all__ = ["DatabaseChangedError", "copy_database"]

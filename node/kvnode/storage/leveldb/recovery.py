@@ -24,8 +24,8 @@ import google_crc32c
 from kvnode.storage.directories import replacing
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_index
-from kvnode.storage.leveldb_files import Ending, Manifest, RecordFile, logs_of, manifest_of
-from kvnode.storage.leveldb_sync import SyncedPart, read_note
+from kvnode.storage.leveldb.files import Ending, Manifest, RecordFile, logs_of, manifest_of
+from kvnode.storage.leveldb.sync import SyncedPart, read_note
 
 __all__ = ["recover"]
 

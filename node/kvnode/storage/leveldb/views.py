@@ -19,8 +19,8 @@ from kvnode.storage.errors import (
     StorageCorruptError,
 )
 from kvnode.storage.keyspace import split_revision_key
-from kvnode.storage.leveldb_binding import plyvel
-from kvnode.storage.leveldb_errors import raise_for_read
+from kvnode.storage.leveldb.binding import plyvel
+from kvnode.storage.leveldb.errors import raise_for_read
 from kvnode.storage.values.files import ValueFiles
 from kvnode.storage.values.reader import ValueReader
 from kvnode.storage.values.references import (

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from kvnode.storage.leveldb_files import logs_of, manifest_of
+from kvnode.storage.leveldb.files import logs_of, manifest_of
 from kvnode.system import sync_data, sync_directory
 
 __all__ = ["NOTE", "LogSyncer", "SyncedPart", "read_note"]

@@ -1,0 +1,1 @@
+"""The engine for the applied state.  Only ``binding`` imports plyvel."""
