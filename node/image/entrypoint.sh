@@ -7,7 +7,7 @@ esac
 for data in "${ETCD_DATA_DIR:-.}" ./*.etcd ./*.kvnode /var/lib/etcd /etcd-data /bitnami/etcd/data; do
   if [ -O "$data/identity.json" ] && [ -f "$data/lock" ] && [ ! -e "$data/member/wal" ]; then
     python3 -I -c 'import pathlib, sys
-from kvnode.storage.member_folder import make_member_folder
+from kvnode.storage.directory.member_folder import make_member_folder
 make_member_folder(pathlib.Path(sys.argv[1]), has_database=True)' "$data"
   fi
 done

@@ -1,6 +1,6 @@
 """Reads the log and the state in a member's data directory, as JSON documents.
 
-The member may be running, because this reads a copy (see `kvnode.storage.inspection`).  Passwords and their
+The member may be running, because this reads a copy (see `kvnode.storage.directory.inspection`).  Passwords and their
 hashes are left out.
 """
 
@@ -17,8 +17,8 @@ from kvtools.output.gojson import Json, message_fields
 if TYPE_CHECKING:
     from kvnode.apply.decoding import DecodedCommand
     from kvnode.raft.types import Entry
+    from kvnode.storage.directory.inspection import Inspection
     from kvnode.storage.engine import ReadView
-    from kvnode.storage.inspection import Inspection
 
 __all__ = ["log_documents", "state_documents"]
 
@@ -254,9 +254,9 @@ def _changes(state: "ReadView", key_prefix: bytes) -> Iterator[Json]:
 
 @contextmanager
 def _inspecting(data_dir: Path, wal_dir: Path | None, scratch: Path | None) -> "Iterator[Inspection]":
+    from kvnode.storage.directory.inspection import inspect
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.inspection import inspect
 
     try:
         with inspect(data_dir, DiskEngines(), wal_dir=wal_dir, scratch=scratch) as inspection:

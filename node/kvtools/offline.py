@@ -19,7 +19,7 @@ from kvtools.output.printer import FileHash, RestoredSnapshot, SnapshotFileStatu
 
 if TYPE_CHECKING:
     from kvclient._services.maintenance import SnapshotFormat
-    from kvnode.storage.data_dir import DataDirectory
+    from kvnode.storage.directory.data_dir import DataDirectory
     from kvnode.storage.engine import Engine
     from kvnode.storage.snapshots import SnapshotSource
 
@@ -103,7 +103,7 @@ def convert_snapshot(
     """
     from kvnode.etcd_files.converting import convert
     from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
-    from kvnode.storage.directories import replacing
+    from kvnode.storage.durable import replacing
     from kvnode.storage.errors import StorageError
 
     try:
@@ -160,10 +160,10 @@ def restore_snapshot(
         SnapshotFileError: The snapshot is damaged, or the directory exists or can't be written.
     """
     from kvnode.backup.restore import restore
-    from kvnode.storage.data_dir import DataDirectory
+    from kvnode.storage.directory.data_dir import DataDirectory
+    from kvnode.storage.directory.member_folder import make_member_folder
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.member_folder import make_member_folder
 
     members = parse_initial_cluster(initial_cluster)
     if name not in members:
@@ -213,11 +213,11 @@ def _write_db_file(directory: "DataDirectory", warn: Warn) -> None:
     from kvnode.base.steps import finish
     from kvnode.etcd_files.mirror import Mirror
     from kvnode.etcd_files.ownership import refuse_put_in
+    from kvnode.storage.directory.layout import states
+    from kvnode.storage.directory.member_folder import DATABASE
+    from kvnode.storage.directory.run_count import next_run
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import DataDirectoryForeignError
-    from kvnode.storage.layout import states
-    from kvnode.storage.member_folder import DATABASE
-    from kvnode.storage.run_count import next_run
 
     identity, path = directory.identity(), directory.path / DATABASE
     assert identity is not None
@@ -246,9 +246,9 @@ def hash_of(path: Path, *, revision: int = 0, scratch: Path | None = None) -> Fi
         SnapshotFileError: ``path`` is damaged, lacks the revision, or is not a snapshot or data directory.
     """
     from kvnode.etcd_files.opening import open_snapshot
+    from kvnode.storage.directory.inspection import inspect
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.inspection import inspect
 
     engines = DiskEngines()
     try:
@@ -289,10 +289,10 @@ def defragment_directory(data_dir: Path, *, wal_dir: Path | None = None) -> None
         SnapshotFileError: The member is running, or its data is damaged.
     """
     from kvnode.base.steps import finish
-    from kvnode.storage.data_dir import DataDirectory
+    from kvnode.storage.directory.data_dir import DataDirectory
+    from kvnode.storage.directory.member_folder import DATABASE, has_content, has_own_folder
     from kvnode.storage.engines import DiskEngines
     from kvnode.storage.errors import StorageError
-    from kvnode.storage.member_folder import DATABASE, has_content, has_own_folder
 
     if not data_dir.is_dir():
         raise SnapshotFileError(f"{data_dir}: is not a directory")

@@ -9,7 +9,7 @@ from kvclient.aio import Client
 from kvclient.pinned import pinned
 from kvnode.pb import rpc_pb2
 from kvnode.server.errors import ExitCode
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.keyspace import revision_key
 from kvnode.storage.seal import FIRST_REVISION, read_seal, seal_record

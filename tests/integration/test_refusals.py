@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvclient.aio import Client
-from kvnode.storage.layout import HOME
+from kvnode.storage.directory.layout import HOME
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S, wait_until
 

@@ -15,7 +15,7 @@ from kvclient.aio import Client
 from kvnode.apply.commands import CommandKind, encode_command
 from kvnode.pb import rpc_pb2
 from kvnode.raft.types import Entry, EntryKind
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import DEADLINE_S

@@ -18,7 +18,7 @@ import pytest
 from grpc import aio
 from kvnode.pb import rpc_pb2
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter, verify
 from kvoperator.__main__ import main

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.inspection import inspect
+from kvnode.storage.directory.layout import HOME
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError
-from kvnode.storage.inspection import inspect
-from kvnode.storage.layout import HOME
 from kvnode.storage.seal import read_seal
 from kvtest.processes import MemberProcess
 from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode

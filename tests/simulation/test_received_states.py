@@ -19,7 +19,7 @@ from kvnode.raft.types import Entry, EntryKind, MemberId, SnapshotMetadata
 from kvnode.server.errors import TooManyRequestsError
 from kvnode.server.member import Member
 from kvnode.server.upkeep.snapshots import MAX_OPEN
-from kvnode.storage import data_dir
+from kvnode.storage.directory import data_dir
 from kvnode.storage.errors import StorageError, StorageFullError
 from kvnode.storage.snapshots import SnapshotHeader, SnapshotWriter
 from kvtest.members.local_member import local_config

@@ -16,13 +16,13 @@ from kvnode.apply.applier import Applier, BrokenCommandError
 from kvnode.apply.faults import apply_again
 from kvnode.apply.position import read_snapshot_header
 from kvnode.backup.restore import restore
-from kvnode.storage.data_dir import DataDirectory, OpenData
-from kvnode.storage.directories import sync_directory
+from kvnode.storage.directory.data_dir import DataDirectory, OpenData
+from kvnode.storage.directory.identity import Identity, read_identity
+from kvnode.storage.directory.inspection import inspect
+from kvnode.storage.durable import sync_directory
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryLostError
-from kvnode.storage.identity import Identity, read_identity
-from kvnode.storage.inspection import inspect
 from kvnode.storage.snapshots import SnapshotWriter
 
 __all__ = ["detach", "final_state"]

@@ -16,13 +16,13 @@ from typing import Final
 from kvnode.backup.restore import restore
 from kvnode.etcd_files.first_log import FirstLog, read_first_log
 from kvnode.etcd_files.importing import EtcdSnapshot
-from kvnode.storage.data_dir import DataDirectory
-from kvnode.storage.directories import sync_directory, write_file
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import read_identity
+from kvnode.storage.directory.layout import IDENTITY, RUN_COUNT, is_own_link
+from kvnode.storage.directory.member_folder import DATABASE, IMPORT_NOTE
+from kvnode.storage.durable import sync_directory, write_file
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError
-from kvnode.storage.identity import read_identity
-from kvnode.storage.layout import IDENTITY, RUN_COUNT, is_own_link
-from kvnode.storage.member_folder import DATABASE, IMPORT_NOTE
 from kvnode.system import lock_file
 
 __all__ = ["UsedByEtcdError", "import_restored"]

@@ -25,17 +25,17 @@ from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.mvcc.revision import MAX_COPIED_REVISION, MAX_RAISED_REVISION
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis
 from kvnode.raft.types import MemberId
-from kvnode.storage.data_dir import HARMLESS_NAMES, DataDirectory, EngineFactory
+from kvnode.storage.directory.data_dir import HARMLESS_NAMES, DataDirectory, EngineFactory
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.layout import is_own_link
 from kvnode.storage.engine import Engine, WriteBatch
 from kvnode.storage.errors import StorageError
-from kvnode.storage.identity import Identity
 from kvnode.storage.keyspace import (
     ALARM_PREFIX,
     MEMBER_PREFIX,
     REMOVED_PREFIX,
     prefix_end,
 )
-from kvnode.storage.layout import is_own_link
 from kvnode.storage.seal import FIRST_REVISION, seal_record
 from kvnode.storage.snapshots import SnapshotSource
 from kvnode.storage.wal.engine import segment_files

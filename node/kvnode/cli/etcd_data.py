@@ -16,7 +16,7 @@ def import_etcd_data(config: NodeConfig) -> None:
     """Take the restore in the folder ``member``, if it has one on which etcd has never run."""
     if not os.path.exists(config.data_dir / "member"):
         return
-    from kvnode.storage.member_folder import has_etcd_data  # slow, and --help doesn't need it
+    from kvnode.storage.directory.member_folder import has_etcd_data  # slow, and --help doesn't need it
 
     if not has_etcd_data(config.data_dir):
         return

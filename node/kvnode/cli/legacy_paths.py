@@ -22,7 +22,7 @@ def data_dir_of(line: CommandLine) -> Path:
 
 def has_data(line: CommandLine) -> bool:
     """Whether the member has started before, or was restored."""
-    from kvnode.storage.layout import IDENTITY, place  # slow, and --help doesn't need it
+    from kvnode.storage.directory.layout import IDENTITY, place  # slow, and --help doesn't need it
 
     try:
         return place(data_dir_of(line), IDENTITY).exists()

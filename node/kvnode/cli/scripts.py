@@ -5,9 +5,14 @@ import os
 
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import DbFileMode
-from kvnode.storage.layout import HOME, RUN_COUNT, is_inside
-from kvnode.storage.member_folder import DATABASE, keeps_database, make_member_folder, set_imported_aside
-from kvnode.storage.run_count import next_run, note_run
+from kvnode.storage.directory.layout import HOME, RUN_COUNT, is_inside
+from kvnode.storage.directory.member_folder import (
+    DATABASE,
+    keeps_database,
+    make_member_folder,
+    set_imported_aside,
+)
+from kvnode.storage.directory.run_count import next_run, note_run
 
 __all__ = ["count_run", "prepare_for_scripts"]
 

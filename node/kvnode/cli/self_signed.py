@@ -13,7 +13,7 @@ from pathlib import Path
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import Url
-from kvnode.storage.directories import replacing
+from kvnode.storage.durable import replacing
 
 __all__ = ["make_certificates"]
 

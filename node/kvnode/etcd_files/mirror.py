@@ -25,10 +25,12 @@ from kvnode.etcd_files.ownership import SIGNATURE, Position, read_position
 from kvnode.etcd_files.pages import BUCKET, Child, Meta, newest_meta
 from kvnode.etcd_files.schema import BUCKETS, OWN_BUCKET
 from kvnode.mvcc.compaction import COMPACT_KEY, COMPACTED_KEY, read_mark
-from kvnode.storage.directories import TEMPORARY_SUFFIX
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.member_folder import has_content, put_database
+from kvnode.storage.directory.run_count import Run
+from kvnode.storage.durable import TEMPORARY_SUFFIX
 from kvnode.storage.engine import ReadView
 from kvnode.storage.errors import SnapshotError
-from kvnode.storage.identity import Identity
 from kvnode.storage.keyspace import (
     LEASE_PREFIX,
     REVISION_PREFIX,
@@ -37,8 +39,6 @@ from kvnode.storage.keyspace import (
     prefix_end,
     revision_key,
 )
-from kvnode.storage.member_folder import has_content, put_database
-from kvnode.storage.run_count import Run
 from kvnode.storage.seal import read_seal, seal_at
 from kvnode.system import advise, allocate, sync_data
 

@@ -11,9 +11,9 @@ from typing import Final
 
 from kvnode.etcd_files.importing import EtcdSnapshot
 from kvnode.etcd_files.pages import START_BYTES, has_magic
+from kvnode.storage.directory.member_folder import is_placeholder
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError, error_for
-from kvnode.storage.member_folder import is_placeholder
 from kvnode.storage.snapshots import (
     MAGIC,
     SnapshotHeader,

@@ -15,10 +15,10 @@ from kvnode.etcd_files.bbolt_reader import BboltReader
 from kvnode.etcd_files.bbolt_writer import PAGE_BYTES
 from kvnode.etcd_files.schema import OWN_BUCKET
 from kvnode.mvcc.compaction import NEVER_COMPACTED
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.member_folder import DATABASE, has_content
+from kvnode.storage.directory.run_count import Run, refuse_other_run
 from kvnode.storage.errors import DataDirectoryForeignError, SnapshotError
-from kvnode.storage.identity import Identity
-from kvnode.storage.member_folder import DATABASE, has_content
-from kvnode.storage.run_count import Run, refuse_other_run
 from kvnode.storage.seal import FIRST_REVISION
 
 __all__ = ["SIGNATURE", "Position", "read_position", "refuse_put_in"]

@@ -57,10 +57,10 @@ from kvnode.server.upkeep.quota_file import follow_quota_file
 from kvnode.server.upkeep.quotas import Quotas
 from kvnode.server.upkeep.saved_index import SavedIndex
 from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.storage.data_dir import DataDirectory, OpenData, is_of_new_cluster
+from kvnode.storage.directory.data_dir import DataDirectory, OpenData, is_of_new_cluster
+from kvnode.storage.directory.identity import Identity
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import REJOIN_ADVICE, StorageCorruptError
-from kvnode.storage.identity import Identity
 from kvnode.storage.seal import discard_unsealed
 
 __all__ = ["Member"]

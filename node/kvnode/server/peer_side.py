@@ -14,7 +14,7 @@ from kvnode.server.core.replica import Replica
 from kvnode.server.core.state import State
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.storage.identity import Identity
+from kvnode.storage.directory.identity import Identity
 
 __all__ = ["PeerSide", "describe_cluster"]
 

@@ -18,7 +18,7 @@ from typing import Final
 
 import google_crc32c
 
-from kvnode.storage.directories import sync_directory
+from kvnode.storage.durable import sync_directory
 from kvnode.system import sync_data
 
 __all__ = ["IndexFileWriter", "delete_index", "delete_unfinished_index", "read_index"]

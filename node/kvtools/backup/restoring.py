@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.backup.changes import Change, decode_changes
 from kvnode.backup.replay import Replay
-from kvnode.storage.directories import replacing
+from kvnode.storage.durable import replacing
 from kvnode.storage.errors import SnapshotError
 
 from kvtools.backup.archive import Archive, Progress

@@ -17,7 +17,7 @@ from kvnode.mvcc.hashing import RevisionHash
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvnode.read.range_read import execute_range
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import SnapshotError, StorageError
 from kvnode.storage.seal import read_seal

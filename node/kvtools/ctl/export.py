@@ -15,7 +15,7 @@ from kvclient._services.client import Client
 from kvclient._services.pinned import pinned
 from kvclient.keys import as_bytes
 from kvnode.pb.kv_pb2 import KeyValue
-from kvnode.storage.directories import replacing
+from kvnode.storage.durable import replacing
 
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.key_progress import key_progress

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvnode.storage.directories import write_file
+from kvnode.storage.durable import write_file
 from kvnode.system import lock_file
 
 from kvtools.local.leftovers import LEFTOVERS

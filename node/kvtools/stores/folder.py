@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directories import make_directory, sync_directory
+from kvnode.storage.durable import make_directory, sync_directory
 
 from kvtools.stores.base import PIECE_BYTES, Entry, Store
 from kvtools.stores.errors import DeniedError, MissingError, StoreError

@@ -9,7 +9,7 @@ import bcrypt
 from kvclient.tokens import Credentials
 from kvnode.auth.records import ROOT, User
 from kvnode.auth.store import AuthStore
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engine import WriteBatch
 from kvnode.storage.engines import DiskEngines
 

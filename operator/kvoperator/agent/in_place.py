@@ -14,8 +14,8 @@ from kvnode.apply.applier import Applier
 from kvnode.apply.position import read_snapshot_header
 from kvnode.auth.store import AuthStore
 from kvnode.backup.detach import final_state
-from kvnode.storage.directories import sync_directory, write_file
-from kvnode.storage.identity import read_identity
+from kvnode.storage.directory.identity import read_identity
+from kvnode.storage.durable import sync_directory, write_file
 from kvtools.backup.plan import Request, plan_restore
 from kvtools.backup.succession import Archives
 from kvtools.stores import Store

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from kvclient.tokens import Credentials
-from kvnode.storage.directories import sync_directory
+from kvnode.storage.durable import sync_directory
 from kvnode.storage.errors import StorageError
 from kvtools.backup.catalog import time_text
 from kvtools.backup.names import generation_in

@@ -12,8 +12,8 @@ from kvnode.etcd_files.ownership import refuse_put_in
 from kvnode.etcd_files.schema import LEASE_RECORD
 from kvnode.mvcc.compaction import COMPACT_KEY, encode_mark
 from kvnode.mvcc.records import encode_record
+from kvnode.storage.directory.identity import Identity
 from kvnode.storage.errors import DataDirectoryForeignError, SnapshotError
-from kvnode.storage.identity import Identity
 from kvnode.storage.keyspace import is_seal_key, lease_key, revision_key
 from kvnode.storage.seal import read_seal, seal_record
 from kvtest.etcd_versions import Etcd

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from kvclient.sync import Client
 from kvnode.backup.etcd_directory import UsedByEtcdError, import_restored
+from kvnode.storage.directory.identity import read_identity
+from kvnode.storage.directory.member_folder import set_imported_aside
 from kvnode.storage.errors import DataDirectoryForeignError
-from kvnode.storage.identity import read_identity
-from kvnode.storage.member_folder import set_imported_aside
 from kvtest.etcd_versions import Etcd, etcdctl, under_etcds_names
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.released.checkouts import released_kvnode

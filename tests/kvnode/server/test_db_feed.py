@@ -10,7 +10,7 @@ from kvnode.etcd_files.mirror import Mirror
 from kvnode.pb.rpc_pb2 import CompactionRequest, PutRequest
 from kvnode.server.core.storage_thread import StorageThread
 from kvnode.server.upkeep import db_feed
-from kvnode.storage.identity import Identity
+from kvnode.storage.directory.identity import Identity
 from kvtest.members.local_member import LocalMember, local_config
 from kvtest.waiting import DEADLINE_S
 

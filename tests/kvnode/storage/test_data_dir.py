@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 from kvnode.raft.storage import genesis
 from kvnode.raft.types import ConfState, Entry, EntryKind, HardState, MemberId, SnapshotMetadata
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity, _checksum
 from kvnode.storage.engine import Engine, LogEngine
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import (
@@ -25,7 +26,6 @@ from kvnode.storage.errors import (
     StorageCorruptError,
     StorageError,
 )
-from kvnode.storage.identity import Identity, _checksum
 from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 from kvtest.waiting import DEADLINE_S
@@ -92,7 +92,7 @@ def test_a_second_process_is_locked_out_until_the_first_releases_the_lock(made: 
 
 def test_the_lock_ends_with_its_process(made: Path) -> None:
     code = (
-        "import sys; from kvnode.storage.data_dir import *; from kvnode.storage.engines import *;"
+        "import sys; from kvnode.storage.directory.data_dir import *; from kvnode.storage.engines import *;"
         "d = DataDirectory(sys.argv[1], DiskEngines()); print('locked', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(

@@ -12,10 +12,10 @@ from kvnode.cli.failures import explain
 from kvnode.raft.storage import genesis
 from kvnode.raft.types import Entry, EntryKind, HardState, MemberId
 from kvnode.server.errors import ExitCode
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import StorageCorruptError, StorageError
-from kvnode.storage.identity import Identity
 from kvnode.storage.leveldb.engine import STATE_OPTIONS, LevelDbEngine
 
 OPTIONS = replace(STATE_OPTIONS, write_buffer_bytes=64 << 10, max_file_bytes=1 << 20)

@@ -9,14 +9,14 @@ from contextlib import closing
 
 import pytest
 from kvnode.raft.storage import genesis
-from kvnode.storage import layout, member_folder
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory import layout, member_folder
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.inspection import inspect
+from kvnode.storage.directory.layout import HOME
+from kvnode.storage.directory.member_folder import make_member_folder
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLockedError, StorageError
-from kvnode.storage.identity import Identity
-from kvnode.storage.inspection import inspect
-from kvnode.storage.layout import HOME
-from kvnode.storage.member_folder import make_member_folder
 from kvnode.storage.seal import seal_record
 from kvnode.storage.wal import engine as wal
 

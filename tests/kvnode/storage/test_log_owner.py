@@ -8,7 +8,9 @@ from kvnode.apply.genesis import write_genesis
 from kvnode.apply.membership import MemberRecord
 from kvnode.raft.storage import genesis
 from kvnode.raft.types import Entry, EntryKind, HardState, MemberId
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.log_owner import owner_of_state
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import (
     DataDirectoryDamagedError,
@@ -18,9 +20,7 @@ from kvnode.storage.errors import (
     DataDirectoryLostError,
     StorageCorruptError,
 )
-from kvnode.storage.identity import Identity
 from kvnode.storage.keyspace import LOG_OWNER
-from kvnode.storage.log_owner import owner_of_state
 from kvnode.storage.seal import seal_record
 from kvnode.storage.wal.engine import WalEngine
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from kvnode.base.steps import finish
 from kvnode.pb import rpc_pb2 as rpc
-from kvnode.storage.directories import make_directory
+from kvnode.storage.durable import make_directory
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.leveldb.recovery import recover
 from kvnode.storage.leveldb.sync import NOTE

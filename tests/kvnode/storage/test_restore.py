@@ -16,7 +16,7 @@ from kvnode.apply.position import read_applied, read_snapshot_header
 from kvnode.backup.restore import RestoreResult, RestoreTargetError, restore
 from kvnode.mvcc.records import parse_record
 from kvnode.raft.types import ConfState, MemberId, SnapshotMetadata
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import SnapshotError, StorageError
 from kvnode.storage.keyspace import alarm_key, lease_key, meta_key, removed_key

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from kvclient._services.client import Client
 from kvclient.keys import prefix
-from kvnode.storage.identity import read_identity
+from kvnode.storage.directory.identity import read_identity
 from kvtest.archives import NEVER
 from kvtest.buckets import BUCKET, mock_bucket, use_dummy_credentials
 from kvtest.commands import Finished, call_kvctl

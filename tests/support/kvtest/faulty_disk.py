@@ -12,8 +12,8 @@ from pathlib import Path
 
 from kvnode.cli import main
 from kvnode.server.upkeep.disk import RESERVE_BYTES, Disk
+from kvnode.storage.directory.layout import HOME
 from kvnode.storage.errors import StorageError, StorageFullError
-from kvnode.storage.layout import HOME
 from kvnode.storage.leveldb.engine import LevelDbEngine
 from kvnode.storage.wal.engine import WalEngine
 

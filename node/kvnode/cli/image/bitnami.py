@@ -91,7 +91,7 @@ def with_protections(line: CommandLine, environment: Mapping[str, str]) -> Comma
 
 def _is_new_cluster(line: CommandLine) -> bool:
     """A member that joins learns this only from the others, and ``open_databases`` then refuses."""
-    from kvnode.storage.data_dir import is_of_new_cluster  # slow to import
+    from kvnode.storage.directory.data_dir import is_of_new_cluster  # slow to import
 
     if has_data(line):
         return is_of_new_cluster(data_dir_of(line))

@@ -20,7 +20,7 @@ from kvnode.raft.types import (
     encode_conf_change,
 )
 from kvnode.server.errors import StartError
-from kvnode.storage.data_dir import DataDirectory, OpenData
+from kvnode.storage.directory.data_dir import DataDirectory, OpenData
 
 __all__ = ["force_alone", "membership_at_log_end"]
 

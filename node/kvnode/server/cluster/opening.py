@@ -19,11 +19,11 @@ from kvnode.server.core.proposals import Proposals
 from kvnode.server.errors import ExitCode, StartError
 from kvnode.server.memory.loading import load_or_explain
 from kvnode.server.stats import MemberStats
-from kvnode.storage.data_dir import DataDirectory, OpenData
+from kvnode.storage.directory.data_dir import DataDirectory, OpenData
+from kvnode.storage.directory.identity import Identity
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryLockedError
-from kvnode.storage.identity import Identity
 from kvnode.storage.index_file import read_index
 
 __all__ = ["open_data_dir", "open_databases", "read_state"]

@@ -11,7 +11,7 @@ from kvnode.apply.membership import Membership
 from kvnode.server.cluster.forced import membership_at_log_end
 from kvnode.server.errors import ExitCode, StartError
 from kvnode.status import ReasonCode
-from kvnode.storage.data_dir import OpenData
+from kvnode.storage.directory.data_dir import OpenData
 
 __all__ = ["check_members", "check_own_urls"]
 

@@ -13,7 +13,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
-from kvnode.storage.data_dir import is_of_new_cluster
+from kvnode.storage.directory.data_dir import is_of_new_cluster
 
 __all__ = ["require_root_password"]
 

@@ -11,7 +11,7 @@ Otherwise no deletion could end the refusals.
 from typing import NamedTuple
 
 from kvnode.server.memory.plan import Plan, plan_for
-from kvnode.storage.inheritance import Inheritance
+from kvnode.storage.directory.inheritance import Inheritance
 
 __all__ = ["EffectivePlan", "Measurements", "effective_plan", "inheritance_at_start", "with_data"]
 

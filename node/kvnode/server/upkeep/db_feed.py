@@ -13,8 +13,8 @@ from kvnode.etcd_files.mirror import Mirror
 from kvnode.mvcc.compaction import Hold
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
+from kvnode.storage.directory.run_count import Run
 from kvnode.storage.errors import StorageClosedError
-from kvnode.storage.run_count import Run
 
 __all__ = ["Feed", "InTheWayError"]
 

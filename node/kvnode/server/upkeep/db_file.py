@@ -24,11 +24,9 @@ from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.db_feed import Feed, InTheWayError
 from kvnode.server.upkeep.disk import free_and_reserve_bytes
 from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.storage.data_dir import DataDirectory
-from kvnode.storage.directories import TEMPORARY_SUFFIX
-from kvnode.storage.errors import StorageError
-from kvnode.storage.identity import Identity
-from kvnode.storage.member_folder import (
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity
+from kvnode.storage.directory.member_folder import (
     DATABASE,
     IMPORT_NOTE,
     has_content,
@@ -36,7 +34,9 @@ from kvnode.storage.member_folder import (
     is_placeholder,
     put_placeholder,
 )
-from kvnode.storage.run_count import Run, next_run, note_run
+from kvnode.storage.directory.run_count import Run, next_run, note_run
+from kvnode.storage.durable import TEMPORARY_SUFFIX
+from kvnode.storage.errors import StorageError
 
 __all__ = ["DbFile", "check_db_file"]
 

@@ -23,7 +23,7 @@ from kvnode.server.jobs import Jobs
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk_stalls import StallDetector
 from kvnode.status import KvError
-from kvnode.storage.layout import home_of, states
+from kvnode.storage.directory.layout import home_of, states
 
 __all__ = ["RESERVE_BYTES", "Disk", "free_and_reserve_bytes"]
 

@@ -28,7 +28,7 @@ from kvnode.server.memory.loading import too_little_memory
 from kvnode.server.memory.plan import Plan, largest_process, plan_for
 from kvnode.server.ports import PeerTransport
 from kvnode.status import KvError, StatusCode
-from kvnode.storage.inheritance import Inheritance, read_inheritance, write_inheritance
+from kvnode.storage.directory.inheritance import Inheritance, read_inheritance, write_inheritance
 from kvnode.storage.seal import FIRST_REVISION
 
 __all__ = ["StateMemory"]

@@ -12,7 +12,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.mvcc.store import Store
 from kvnode.server.core.state import State
 from kvnode.server.upkeep.disk import RESERVE_FREE_TIMES, free_and_reserve_bytes
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.index_file import IndexFileWriter
 from kvnode.storage.log_store import LogStore
 

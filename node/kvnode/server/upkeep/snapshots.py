@@ -34,10 +34,10 @@ from kvnode.server.ports import PeerTransport
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk import free_and_reserve_bytes
 from kvnode.server.upkeep.reader_snapshots import ReaderSnapshots
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import StorageError, StorageFullError
-from kvnode.storage.identity import Identity
 from kvnode.storage.snapshots import SnapshotInstaller, SnapshotWriter
 
 __all__ = ["OpenSnapshot", "Snapshots"]

@@ -21,7 +21,7 @@ from typing import Final
 
 import google_crc32c
 
-from kvnode.storage.directories import replacing
+from kvnode.storage.durable import replacing
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.index_file import delete_index
 from kvnode.storage.leveldb.files import Ending, Manifest, RecordFile, logs_of, manifest_of

@@ -34,7 +34,7 @@ from typing import Final, NamedTuple, Protocol
 from google.protobuf.message import DecodeError
 
 from kvnode.pb.kv_pb2 import KeyValue
-from kvnode.storage.directories import is_directory, sync_directory
+from kvnode.storage.durable import is_directory, sync_directory
 from kvnode.storage.engine import Prefetch, Reading
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.file_systems import BLOCK_BYTES, can_punch_holes, keeps_punched_space

@@ -28,7 +28,7 @@ from typing import Final
 
 import google_crc32c
 
-from kvnode.storage.directories import is_directory, sync_directory
+from kvnode.storage.durable import is_directory, sync_directory
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,

@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 
 import google_crc32c
 
-from kvnode.storage.directories import replacing
+from kvnode.storage.durable import replacing
 from kvnode.storage.errors import StorageCorruptError
 from kvnode.storage.wal.segments import (
     CONTINUED,

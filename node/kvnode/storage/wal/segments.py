@@ -23,7 +23,7 @@ from typing import Final
 
 import google_crc32c
 
-from kvnode.storage.directories import sync_directory
+from kvnode.storage.durable import sync_directory
 from kvnode.storage.errors import StorageCorruptError, error_for
 from kvnode.storage.wal.sync_marker import HEAD_BYTES
 from kvnode.system import allocate

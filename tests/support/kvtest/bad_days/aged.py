@@ -9,10 +9,10 @@ from kvnode.apply.membership import MemberRecord
 from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.raft.storage import genesis
 from kvnode.server.cluster.ids import cluster_id, founding_member_ids
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
+from kvnode.storage.directory.identity import Identity
 from kvnode.storage.engine import Engine
 from kvnode.storage.engines import DiskEngines
-from kvnode.storage.identity import Identity
 from kvnode.storage.seal import seal_record
 from kvnode.storage.wal import engine as wal
 from kvnode.storage.wal import segments as wal_format

@@ -24,8 +24,8 @@ from kvclient import KvClientError
 from kvclient.aio import Client
 from kvclient.keys import everything, prefix
 from kvclient.txn import op_delete, op_put
-from kvnode.storage.identity import read_identity
-from kvnode.storage.member_folder import DATABASE, has_content
+from kvnode.storage.directory.identity import read_identity
+from kvnode.storage.directory.member_folder import DATABASE, has_content
 from kvtest import forks
 from kvtest.chaos.disks import KINDS, TOOLS, Disk, cut_power
 from kvtest.chaos.network import missing_tools, start_inside

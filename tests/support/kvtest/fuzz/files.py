@@ -246,7 +246,7 @@ def check_snapshot(data: bytes) -> None:
 
 
 class _Engines:
-    """Databases in memory. Implements ``kvnode.storage.data_dir.EngineFactory``."""
+    """Databases in memory. Implements ``kvnode.storage.directory.data_dir.EngineFactory``."""
 
     def log(self, path: Path, *, create: bool) -> MemoryEngine:
         path.mkdir()

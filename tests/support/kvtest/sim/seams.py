@@ -40,7 +40,7 @@ from kvnode.server.memory.loading import load_or_explain, load_within
 from kvnode.server.memory.plan import plan_for
 from kvnode.server.upkeep import quotas
 from kvnode.server.upkeep.snapshots import Snapshots
-from kvnode.storage.data_dir import DataDirectory
+from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.index_file import IndexFileWriter
 from kvtest.memory_limit import small_plan

@@ -20,8 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directories import TEMPORARY_SUFFIX, is_directory, sync_directory
-from kvnode.storage.log_owner import owner_of_state
+from kvnode.storage.directory.log_owner import owner_of_state
+from kvnode.storage.durable import TEMPORARY_SUFFIX, is_directory, sync_directory
 from kvnode.storage.wal.engine import segment_files
 
 __all__ = [

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directories import write_file
+from kvnode.storage.directory.layout import IDENTITY, place
+from kvnode.storage.durable import write_file
 from kvnode.storage.errors import DAMAGE_ERRORS, DataDirectoryDamagedError, DataDirectoryError
-from kvnode.storage.layout import IDENTITY, place
 
 __all__ = ["LEVELED_VERSION", "Identity", "encode_identity", "raise_format_version", "read_identity"]
 

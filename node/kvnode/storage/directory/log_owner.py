@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import NO_MEMBER
-from kvnode.storage.directories import is_directory, write_file
+from kvnode.storage.durable import is_directory, write_file
 from kvnode.storage.engine import LogEngine, ReadView
 from kvnode.storage.errors import StorageCorruptError, error_for
 from kvnode.storage.keyspace import LOG_OWNER, member_key, meta_key, removed_key

@@ -36,9 +36,44 @@ from typing import Final, NamedTuple, Protocol
 
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import SnapshotMetadata
-from kvnode.storage import layout
-from kvnode.storage.crashes import CRASH_REPORT, check_after_crash, report_crashes
-from kvnode.storage.directories import (
+from kvnode.storage.directory import layout
+from kvnode.storage.directory.crashes import CRASH_REPORT, check_after_crash, report_crashes
+from kvnode.storage.directory.identity import (
+    LEVELED_VERSION,
+    Identity,
+    encode_identity,
+    raise_format_version,
+    read_identity,
+)
+from kvnode.storage.directory.layout import (
+    FOUNDED,
+    IDENTITY,
+    LOG,
+    NEW_CLUSTER,
+    REMOVED,
+    RUN_COUNT,
+    STATE_PREFIX,
+)
+from kvnode.storage.directory.log_owner import (
+    LogOwner,
+    check_position,
+    is_used,
+    mismatch_of,
+    owner_of_log,
+    owner_of_state,
+    tie,
+)
+from kvnode.storage.directory.member_folder import (
+    DATABASE,
+    IMPORT_NOTE,
+    has_content,
+    has_etcd_data,
+    has_etcd_log,
+    has_log_placeholder,
+    has_own_folder,
+)
+from kvnode.storage.directory.run_count import refuse_other_folder
+from kvnode.storage.durable import (
     TEMPORARY_SUFFIX,
     is_directory,
     make_directory,
@@ -56,35 +91,8 @@ from kvnode.storage.errors import (
     DataDirectoryRemovedError,
     StorageCorruptError,
 )
-from kvnode.storage.identity import (
-    LEVELED_VERSION,
-    Identity,
-    encode_identity,
-    raise_format_version,
-    read_identity,
-)
 from kvnode.storage.keyspace import LOG_FORMAT
-from kvnode.storage.layout import FOUNDED, IDENTITY, LOG, NEW_CLUSTER, REMOVED, RUN_COUNT, STATE_PREFIX
-from kvnode.storage.log_owner import (
-    LogOwner,
-    check_position,
-    is_used,
-    mismatch_of,
-    owner_of_log,
-    owner_of_state,
-    tie,
-)
 from kvnode.storage.log_store import LogStore
-from kvnode.storage.member_folder import (
-    DATABASE,
-    IMPORT_NOTE,
-    has_content,
-    has_etcd_data,
-    has_etcd_log,
-    has_log_placeholder,
-    has_own_folder,
-)
-from kvnode.storage.run_count import refuse_other_folder
 from kvnode.storage.seal import FIRST_REVISION, read_seal
 from kvnode.storage.wal.engine import segment_files
 from kvnode.storage.wal.sync_marker import NOTE

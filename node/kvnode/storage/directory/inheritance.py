@@ -6,7 +6,7 @@ It has two decimal numbers, and lies in the state's directory, so a restored sto
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvnode.storage.directories import write_file
+from kvnode.storage.durable import write_file
 
 __all__ = ["Inheritance", "read_inheritance", "write_inheritance"]
 

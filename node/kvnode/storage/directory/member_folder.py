@@ -15,8 +15,8 @@ from glob import glob
 from pathlib import Path
 from typing import Final
 
-from kvnode.storage.directories import TEMPORARY_SUFFIX, make_directory, sync_directory, write_file
-from kvnode.storage.layout import RUN_COUNT, is_inside
+from kvnode.storage.directory.layout import RUN_COUNT, is_inside
+from kvnode.storage.durable import TEMPORARY_SUFFIX, make_directory, sync_directory, write_file
 
 __all__ = [
     "DATABASE",

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kvnode.storage.data_dir import EngineFactory
+from kvnode.storage.directory.data_dir import EngineFactory
+from kvnode.storage.directory.identity import Identity, read_identity
+from kvnode.storage.directory.layout import LOG, STATE_PREFIX, place
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import DataDirectoryLostError
-from kvnode.storage.identity import Identity, read_identity
-from kvnode.storage.layout import LOG, STATE_PREFIX, place
 from kvnode.storage.leveldb.live_copy import copy_database
 from kvnode.storage.log_store import StoredLog
 

@@ -11,10 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvnode.storage.directories import write_file
+from kvnode.storage.directory.layout import RUN_COUNT, is_inside, place
+from kvnode.storage.directory.member_folder import DATABASE, IMPORT_NOTE
+from kvnode.storage.durable import write_file
 from kvnode.storage.errors import DataDirectoryForeignError
-from kvnode.storage.layout import RUN_COUNT, is_inside, place
-from kvnode.storage.member_folder import DATABASE, IMPORT_NOTE
 
 __all__ = ["Run", "next_run", "note_run", "refuse_other_folder", "refuse_other_run"]
 

@@ -13,8 +13,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
+from kvnode.storage.directory.layout import states
 from kvnode.storage.errors import error_for
-from kvnode.storage.layout import states
 
 __all__ = ["CRASH_REPORT", "check_after_crash", "report_crashes"]
 
