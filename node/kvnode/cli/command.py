@@ -24,7 +24,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
 from kvnode.logs import lines as logs
-from kvnode.net.tls_or_plain import listeners
+from kvnode.net.tls.detection import listeners
 from kvnode.rpc.listen import ListenError, listen_on, raise_descriptor_limit
 from kvnode.server.errors import ExitCode
 from kvnode.system import new_event_loop

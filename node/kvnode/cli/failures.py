@@ -3,7 +3,7 @@
 import errno
 from typing import NamedTuple
 
-from kvnode.net.tls import CertificateError
+from kvnode.net.tls.contexts import CertificateError
 from kvnode.rpc.listen import ListenError
 from kvnode.server.errors import ExitCode, StartError
 from kvnode.storage.errors import (

@@ -28,7 +28,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.config.settings import RpcTransport
 from kvnode.config.urls import Url
 from kvnode.logs.audit import AuditLog
-from kvnode.net.tls_or_plain import listeners
+from kvnode.net.tls.detection import listeners
 from kvnode.rpc.access import AccessRules
 from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.http import HttpServer

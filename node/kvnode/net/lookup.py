@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from kvnode.net.tls_names import address_of
+from kvnode.net.tls.names import address_of
 
 __all__ = ["addresses_of", "ask"]
 

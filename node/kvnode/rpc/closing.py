@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from typing import Any, Final
 
-from kvnode.net.tls_stream import TlsStream
+from kvnode.net.tls.stream import TlsStream
 from kvnode.rpc.held import HeldMemory
 from kvnode.rpc.sockets import queued_bytes
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
 from kvnode.base.pieces import add_piece
-from kvnode.net.tls import common_name
+from kvnode.net.tls.contexts import common_name
 from kvnode.rpc.sockets import address_text
 
 __all__ = [

@@ -20,7 +20,7 @@ from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.config.node import NodeConfig
 from kvnode.config.urls import Url
 from kvnode.net.sockets import remove_stale_socket
-from kvnode.net.tls_log import log_rejected
+from kvnode.net.tls.failures import log_rejected
 from kvnode.rpc.listen import ListenError, require_free
 from kvnode.rpc.stats import CLIENT_VERSION, MethodStats, RpcStats, counted
 from kvnode.rpc.tls import CallerCheck, CertificateFiles, caller_name

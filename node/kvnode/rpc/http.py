@@ -17,8 +17,8 @@ from kvnode.api.probes import Check, CheckResult, HealthAnswer, Probes
 from kvnode.base.version import ETCD_VERSION
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import Url
-from kvnode.net.tls import CertificateCheck, ReloadingContext
-from kvnode.net.tls_stream import accepting
+from kvnode.net.tls.contexts import CertificateCheck, ReloadingContext
+from kvnode.net.tls.stream import accepting
 from kvnode.rpc.access import AccessRules
 from kvnode.rpc.arrivals import charged
 from kvnode.rpc.closing import Closing

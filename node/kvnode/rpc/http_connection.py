@@ -15,8 +15,8 @@ import h11
 
 from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
-from kvnode.net.tls import CertificateCheck
-from kvnode.net.tls_log import log_rejected
+from kvnode.net.tls.contexts import CertificateCheck
+from kvnode.net.tls.failures import log_rejected
 from kvnode.rpc.closing import Closing
 from kvnode.rpc.exchange import BUFFER_BYTES, EXCHANGE_BYTES, Exchange, Headers, headers_bytes
 from kvnode.rpc.held import REQUESTS, HeldMemory, Share

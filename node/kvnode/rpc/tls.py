@@ -9,11 +9,17 @@ from typing import Any, NamedTuple, TypeVar
 from kvnode import pem
 from kvnode.api.port import RpcError
 from kvnode.config.settings import TlsConfig, TlsVersion
-from kvnode.net.tls import CertificateCheck, CertificateError, file_stamp, require_trusted, server_context
-from kvnode.net.tls_chain import ChainError, is_anchored, traced_chain, traced_issuers
-from kvnode.net.tls_files import read_certificates, read_key
-from kvnode.net.tls_log import log_rejected, warn
-from kvnode.net.tls_names import common_name, describe
+from kvnode.net.tls.chain import ChainError, is_anchored, traced_chain, traced_issuers
+from kvnode.net.tls.contexts import (
+    CertificateCheck,
+    CertificateError,
+    file_stamp,
+    require_trusted,
+    server_context,
+)
+from kvnode.net.tls.failures import log_rejected, warn
+from kvnode.net.tls.files import read_certificates, read_key
+from kvnode.net.tls.names import common_name, describe
 from kvnode.status import StatusCode
 
 __all__ = ["CallerCheck", "CertificateFiles", "Certificates", "caller_name"]

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from kvnode.net.lookup import addresses_of
-from kvnode.net.tls_stream import TlsStream
+from kvnode.net.tls.stream import TlsStream
 from kvnode.transport.frames import (
     FRAME_LIMIT_BYTES,
     HELLO_LIMIT_BYTES,

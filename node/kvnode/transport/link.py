@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from kvnode.base.beat import on_beat
-from kvnode.net.tls_log import log_dial_failure
+from kvnode.net.tls.failures import log_dial_failure
 from kvnode.server.jobs import supervised
 from kvnode.server.polling import wait_for_event
 from kvnode.server.stats import PeerStats

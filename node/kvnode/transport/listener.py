@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from kvnode.apply.levels import FEATURE_LEVEL
 from kvnode.config.settings import TlsConfig
-from kvnode.net.tls import CertificateCheck, ReloadingContext
-from kvnode.net.tls_log import log_rejected
-from kvnode.net.tls_names import names_of
-from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
-from kvnode.net.tls_stream import TlsStream
+from kvnode.net.tls.contexts import CertificateCheck, ReloadingContext
+from kvnode.net.tls.detection import OnlyPlain, PlainOrTls
+from kvnode.net.tls.failures import log_rejected
+from kvnode.net.tls.names import names_of
+from kvnode.net.tls.stream import TlsStream
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.server.ports import PeerHandler
 from kvnode.status import KvError, StatusCode

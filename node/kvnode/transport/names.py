@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from kvnode.net.lookup import addresses_of, ask
-from kvnode.net.tls_names import address_of, addresses, dns_names, is_for
+from kvnode.net.tls.names import address_of, addresses, dns_names, is_for
 
 __all__ = ["certificate_names_address"]
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
-from kvnode.net.tls import ReloadingClientContext, admits_certificates_of, client_context
+from kvnode.net.tls.contexts import ReloadingClientContext, admits_certificates_of, client_context
 from kvnode.raft.messages import (
     AppendEntriesResponse,
     Heartbeat,

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.net.tls_files import trusts_any
+from kvnode.net.tls.files import trusts_any
 
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.kube import (

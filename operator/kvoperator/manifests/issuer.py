@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
-from kvnode.net.tls_names import address_of
+from kvnode.net.tls.names import address_of
 
 from kvoperator.manifests.certificates import peer_names, server_names
 from kvoperator.manifests.metadata import Manifest, owned

@@ -1,7 +1,7 @@
 """Whether the peers' CAs also vouch for clients' certificates."""
 
 import pytest
-from kvnode.net.tls_files import trusts_any
+from kvnode.net.tls.files import trusts_any
 from kvtest.pki import authority
 
 ROOT, NAMESAKE = authority("root"), authority("root")

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from kvnode.config.settings import TlsConfig, TlsVersion
-from kvnode.net.tls import (
+from kvnode.net.tls.contexts import (
     CertificateCheck,
     CertificateError,
     ReloadingClientContext,
@@ -20,7 +20,7 @@ from kvnode.net.tls import (
     client_context,
     server_context,
 )
-from kvnode.net.tls_stream import accepting
+from kvnode.net.tls.stream import accepting
 from kvnode.transport import names as names_module
 from kvnode.transport.names import certificate_names_address
 from kvtest.certificates import TestAuthority

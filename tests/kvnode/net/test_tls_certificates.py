@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from kvnode.config.settings import TlsConfig
-from kvnode.net import tls_log, tls_openssl
-from kvnode.net.tls import CertificateCheck, CertificateError, ReloadingContext, client_context
-from kvnode.net.tls_stream import TlsStream
+from kvnode.net.tls import failures as tls_log
+from kvnode.net.tls import openssl as tls_openssl
+from kvnode.net.tls.contexts import CertificateCheck, CertificateError, ReloadingContext, client_context
+from kvnode.net.tls.stream import TlsStream
 from kvtest.certificate_cases import CASES, HERE, Case, Files, files
 from kvtest.pki import authority, common_names, edited, hosts, issue, key_usage, revocation_list
 

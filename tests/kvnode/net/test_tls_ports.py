@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_urls
-from kvnode.net import tls_log
-from kvnode.net.tls import ReloadingContext
-from kvnode.net.tls_or_plain import listeners
-from kvnode.net.tls_stream import accepting
+from kvnode.net.tls import failures as tls_log
+from kvnode.net.tls.contexts import ReloadingContext
+from kvnode.net.tls.detection import listeners
+from kvnode.net.tls.stream import accepting
 from kvnode.transport.peers import ask_cluster
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kvnode.net import tls_stream
-from kvnode.net.tls_stream import TlsStream, accepting
+from kvnode.net.tls import stream as tls_stream
+from kvnode.net.tls.stream import TlsStream, accepting
 from kvnode.transport.connection import PeerConnection, dial
 from kvtest.certificates import TestAuthority, homemade_server
 from kvtest.waiting import DEADLINE_S, until

@@ -11,7 +11,7 @@ import pytest
 from kvnode.api.port import UnaryMethod
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
-from kvnode.net import tls_revocation
+from kvnode.net.tls import revocation as tls_revocation
 from kvnode.rpc import closing
 from kvnode.rpc.exchange import Exchange
 from kvnode.rpc.http2.server import Http2Server
@@ -139,7 +139,7 @@ async def test_a_closed_connection_whose_client_reads_nothing_is_aborted_after_a
 
 @pytest.mark.parametrize("kind", ["client", "peer"])
 def test_versions_of_tls_before_1_2_are_refused(tmp_path: Path, kind: str) -> None:
-    from kvnode.net.tls import client_context, server_context
+    from kvnode.net.tls.contexts import client_context, server_context
 
     files = TestAuthority(tmp_path).issue("server")
     tls = TlsConfig(cert_file=files.cert_file, key_file=files.key_file, trusted_ca_file=files.ca_file)

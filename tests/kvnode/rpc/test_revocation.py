@@ -15,7 +15,9 @@ from grpc import aio
 from kvnode.api.port import RpcError, StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.config.settings import TlsConfig
 from kvnode.config.urls import parse_url
-from kvnode.net import tls_log, tls_revocation, tls_trust
+from kvnode.net.tls import failures as tls_log
+from kvnode.net.tls import revocation as tls_revocation
+from kvnode.net.tls import trust as tls_trust
 from kvnode.rpc import grpcio
 from kvnode.rpc.grpcio import GrpcServer
 from kvnode.rpc.http2 import Http2Server

@@ -15,7 +15,7 @@ import pytest
 from grpc import aio
 from kvnode.api.port import RpcError, StreamCall, StreamMethod, UnaryCall, UnaryMethod
 from kvnode.config.urls import parse_url
-from kvnode.net.tls import CertificateError
+from kvnode.net.tls.contexts import CertificateError
 from kvnode.rpc.grpcio import GrpcServer
 from kvnode.rpc.http2 import Http2Server
 from kvnode.rpc.listen import ListenError

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kvnode.config.settings import TlsConfig
-from kvnode.net import tls_trust
+from kvnode.net.tls import trust as tls_trust
 from kvnode.raft.messages import Propose
 from kvnode.raft.types import MemberId
 from kvnode.transport import hangs, link

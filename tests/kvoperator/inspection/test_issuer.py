@@ -1,7 +1,7 @@
 """`tls.issuerRef`. The tests play cert-manager's part; tests/e2e/test_cert_manager.py runs the real one."""
 
 import pytest
-from kvnode.net.tls_names import is_for
+from kvnode.net.tls.names import is_for
 from kvoperator.clients.kube import SECRETS, KubeClient, ResourceType
 from kvoperator.clients.login import log_in
 from kvoperator.cluster.lanes.issuer import lane

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvnode.base.turn import URGENT_SHARES
-from kvnode.net.tls import common_name
+from kvnode.net.tls.contexts import common_name
 from kvnode.rpc.held import MEASURE_BYTES, REQUESTS, STREAMS
 from kvnode.rpc.http2.errors import Http2ConnectionError
 from kvnode.rpc.http2.frames import (

@@ -24,9 +24,9 @@ from kvnode.base.scheduler import this_scheduler
 from kvnode.base.turn import Turn
 from kvnode.config.node import NodeConfig
 from kvnode.config.urls import Url
-from kvnode.net.tls import CertificateCheck, ReloadingContext
-from kvnode.net.tls_log import log_rejected
-from kvnode.net.tls_stream import accepting
+from kvnode.net.tls.contexts import CertificateCheck, ReloadingContext
+from kvnode.net.tls.failures import log_rejected
+from kvnode.net.tls.stream import accepting
 from kvnode.rpc.arrivals import charged
 from kvnode.rpc.closing import Closing
 from kvnode.rpc.exchange import Exchange

@@ -8,7 +8,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from kvnode.net.tls_names import describe, is_for, names_of, serves
+from kvnode.net.tls.names import describe, is_for, names_of, serves
 
 from kvoperator.cluster.inspection.chains import Chain, chain_to, decode, end_s, has_key_of, start_s
 from kvoperator.model.conditions import Reason

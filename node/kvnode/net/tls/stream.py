@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
-from kvnode.net.tls import CertificateCheck, DiallingContext
-from kvnode.net.tls_chain import ChainError, checked_issuers, is_anchored, issuers_above, verified_chain
-from kvnode.net.tls_log import explain, log_dial_failure, log_rejected
-from kvnode.net.tls_openssl import take_refused
-from kvnode.net.tls_or_plain import OnlyPlain, PlainOrTls
+from kvnode.net.tls.chain import ChainError, checked_issuers, is_anchored, issuers_above, verified_chain
+from kvnode.net.tls.contexts import CertificateCheck, DiallingContext
+from kvnode.net.tls.detection import OnlyPlain, PlainOrTls
+from kvnode.net.tls.failures import explain, log_dial_failure, log_rejected
+from kvnode.net.tls.openssl import take_refused
 
 __all__ = ["HANDSHAKE_TIMEOUT_S", "TlsStream", "accepting"]
 

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from kvnode import pem
 from kvnode.base.poller import Poller
-from kvnode.net.tls_log import warn
+from kvnode.net.tls.failures import warn
 
 __all__ = ["TrustedCas"]
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from kvnode.config.urls import Url
-from kvnode.net.tls_log import log_rejected
+from kvnode.net.tls.failures import log_rejected
 
 __all__ = ["OnlyPlain", "PlainOrTls", "listeners"]
 

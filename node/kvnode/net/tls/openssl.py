@@ -22,7 +22,7 @@ from ctypes import c_char_p, c_int, c_long, c_uint32, c_void_p
 from functools import cache
 from typing import Any
 
-from kvnode.net.tls_chain import MAX_INTERMEDIATES
+from kvnode.net.tls.chain import MAX_INTERMEDIATES
 
 __all__ = ["accept_like_go", "take_refused"]
 

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.base.poller import Poller
-from kvnode.net.tls_files import CertificateError, file_stamp, read_revoked
-from kvnode.net.tls_log import warn
+from kvnode.net.tls.failures import warn
+from kvnode.net.tls.files import CertificateError, file_stamp, read_revoked
 
 __all__ = ["RevocationList"]
 

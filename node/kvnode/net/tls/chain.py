@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any
 
-from kvnode.net.tls_files import has_issued
-from kvnode.net.tls_names import common_name
+from kvnode.net.tls.files import has_issued
+from kvnode.net.tls.names import common_name
 
 __all__ = [
     "MAX_INTERMEDIATES",

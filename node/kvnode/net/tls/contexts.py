@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.config.settings import TlsConfig, TlsVersion
-from kvnode.net.tls_files import (
+from kvnode.net.tls.failures import warn
+from kvnode.net.tls.files import (
     CertificateError,
     as_file,
     file_stamp,
@@ -16,11 +17,10 @@ from kvnode.net.tls_files import (
     read_key,
     trusts_any,
 )
-from kvnode.net.tls_log import warn
-from kvnode.net.tls_names import common_name, describe, is_for, names_of, serves
-from kvnode.net.tls_openssl import accept_like_go
-from kvnode.net.tls_revocation import RevocationList
-from kvnode.net.tls_trust import TrustedCas
+from kvnode.net.tls.names import common_name, describe, is_for, names_of, serves
+from kvnode.net.tls.openssl import accept_like_go
+from kvnode.net.tls.revocation import RevocationList
+from kvnode.net.tls.trust import TrustedCas
 
 __all__ = [
     "CertificateCheck",
