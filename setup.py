@@ -35,10 +35,10 @@ C_FLAGS = ["-fvisibility=hidden", "-fno-plt"]
 OPT_LEVEL = os.environ.get("MYPYC_OPT_LEVEL", "2")
 #: The modules in which a busy member spends its time.  They must avoid features that mypyc doesn't support.
 MODULES = """
-api/admission api/auth/token_wait api/catch_up api/gate api/load/cost api/load/fair_queue api/load/flow
-api/load/key_sample api/load/usage api/load/window api/services/kv api/services/reading api/services/watch
-api/services/writing apply/applier apply/checks apply/cluster_commands apply/commands apply/intent
-apply/key_commands apply/permissions apply/quotas/ledger apply/quotas/limits apply/quotas/rules
+api/admission api/auth/token_wait api/gate api/load/cost api/load/fair_queue api/load/flow
+api/load/key_sample api/load/usage api/load/window api/requests/reading api/requests/writing api/services/kv
+api/services/watch api/watches/catch_up apply/applier apply/checks apply/cluster_commands apply/commands
+apply/intent apply/key_commands apply/permissions apply/quotas/ledger apply/quotas/limits apply/quotas/rules
 apply/quotas/sizes apply/updates apply/writes apply/written auth/ranges auth/store base/counting base/pieces
 base/prefixes base/stopwatch base/turn lease/lessor mvcc/busy_keys mvcc/compaction mvcc/events mvcc/journal
 mvcc/key_blocks mvcc/key_index mvcc/loading mvcc/operations mvcc/records mvcc/revision mvcc/rolling

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 from kvnode.api.load.window import Slot
+from kvnode.api.services.concurrency.queueing import Place, Queueing
 from kvnode.api.services.lease import LeaseService
-from kvnode.api.services.queueing import Place, Queueing
 from kvnode.pb.rpc_pb2 import RangeRequest
 from kvtest.members.served_member import ServedMember
 from kvtest.members.shifted import up

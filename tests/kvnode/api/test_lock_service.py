@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import grpc
 import pytest
 from grpc import aio
-from kvnode.api.services import contenders as contenders_module
-from kvnode.api.services.contenders import Contenders
+from kvnode.api.services.concurrency import contenders as contenders_module
+from kvnode.api.services.concurrency.contenders import Contenders
 from kvnode.apply.commands import CommandKind, encode_command
 from kvnode.base.scheduler import LEAST_S
 from kvnode.mvcc.watch import WatchHub

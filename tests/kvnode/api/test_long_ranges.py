@@ -11,7 +11,7 @@ import pytest
 from google.protobuf.message import Message
 from grpc import StatusCode
 from grpc.aio import AioRpcError
-from kvnode.api.services import long_ranges
+from kvnode.api.requests import long_ranges
 from kvnode.apply.commands import CommandKind
 from kvnode.base.scheduler import Scheduler
 from kvnode.base.steps import Steps

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import pytest
 from kvnode.api.port import StreamMethod
+from kvnode.api.requests import long_ranges, range_stream
 from kvnode.api.server import Services
-from kvnode.api.services import long_ranges, range_stream
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.read import range_read
 from kvnode.status import StatusCode

@@ -14,8 +14,8 @@ from kvnode.api.auth import passwords
 from kvnode.api.load.cost import EVENT_US
 from kvnode.api.load.flow import Flow, host_of
 from kvnode.api.server import Services
-from kvnode.api.services.watch_room import STREAM_BYTES, WATCH_BYTES
 from kvnode.api.slots import slot_in
+from kvnode.api.watches.budget import STREAM_BYTES, WATCH_BYTES
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.commands import CommandKind, encode_lease_ids
 from kvnode.apply.late_ranges import LateRanges

@@ -5,7 +5,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from kvnode.api.services import long_ranges
+from kvnode.api.requests import long_ranges
 from kvnode.apply.commands import CommandKind
 from kvnode.mvcc import stored
 from kvnode.mvcc.store import Store

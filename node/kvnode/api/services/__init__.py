@@ -1,1 +1,1 @@
-"""One module for each gRPC service, and their helpers."""
+"""One module for each gRPC service."""

@@ -20,7 +20,7 @@ from kvnode.api.load.flow import Flow, host_of
 from kvnode.api.load.window import Window
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call
-from kvnode.api.services.writing import AwaitedWrite
+from kvnode.api.requests.writing import AwaitedWrite
 from kvnode.api.slots import slot_in
 from kvnode.apply.commands import CommandKind, encode_authenticate
 from kvnode.apply.intent import Intent

@@ -18,12 +18,12 @@ from kvnode.api.gate import Gate
 from kvnode.api.load.cost import KEY_US, walked_keys
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import UnaryCall, UnaryMethod
-from kvnode.api.services.cold_gets import ColdGets
-from kvnode.api.services.large_responses import LargeResponses
-from kvnode.api.services.long_ranges import LongRanges
-from kvnode.api.services.range_stream import RangeStreams
-from kvnode.api.services.reading import Read
-from kvnode.api.services.writing import UnaryWrite, is_permitted
+from kvnode.api.requests.cold_gets import ColdGets
+from kvnode.api.requests.large_responses import LargeResponses
+from kvnode.api.requests.long_ranges import LongRanges
+from kvnode.api.requests.range_stream import RangeStreams
+from kvnode.api.requests.reading import Read
+from kvnode.api.requests.writing import UnaryWrite, is_permitted
 from kvnode.api.streams import Streams
 from kvnode.apply.checks import (
     check_delete_range,

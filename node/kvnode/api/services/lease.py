@@ -16,7 +16,7 @@ from kvnode.api.load.cost import KEY_US, REQUEST_US
 from kvnode.api.load.usage import OTHER
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, UnaryCall
-from kvnode.api.services.writing import AwaitedWrite
+from kvnode.api.requests.writing import AwaitedWrite
 from kvnode.api.slots import slot_in
 from kvnode.api.streams import Streams
 from kvnode.apply.commands import CommandKind

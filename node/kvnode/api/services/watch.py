@@ -17,7 +17,6 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from kvnode.api.auth.stream_permissions import Reader
-from kvnode.api.catch_up import CatchUp
 from kvnode.api.from_disk import FRAGMENT, FromDisk, KeptRecords
 from kvnode.api.gate import Gate
 from kvnode.api.load.cost import EVENT_US, READ_BYTES_PER_US, REQUEST_US
@@ -25,8 +24,9 @@ from kvnode.api.load.flow import USER
 from kvnode.api.load.usage import OTHER, PART
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import REQUEST_OVERHEAD_BYTES, StreamCall
-from kvnode.api.services.watch_room import STREAM_BYTES, WatchRoom, watch_bytes
 from kvnode.api.streams import Streams, parse
+from kvnode.api.watches.budget import STREAM_BYTES, WatchRoom, watch_bytes
+from kvnode.api.watches.catch_up import CatchUp
 from kvnode.auth.errors import AuthError, InvalidTokenError, LoginNeededError, UserEmptyError
 from kvnode.base.beat import on_beat
 from kvnode.base.prefixes import prefix_of

@@ -333,7 +333,7 @@ class SimClients:
             client.ask_progress()
 
     def catch_up(self) -> None:
-        """Send missed events to slow watchers, as ``api.catch_up`` does."""
+        """Send missed events to slow watchers, as ``api.watches.catch_up`` does."""
         world = self._world
         for process in world.up():
             if process.hub.needs_catch_up:

@@ -6,7 +6,7 @@ start.  So the member that proposes the write checks it against its own budget a
 
 from typing import Final
 
-from kvnode.api.services.large_responses import STUB_BYTES
+from kvnode.api.requests.large_responses import STUB_BYTES
 from kvnode.apply.intent import Intent
 from kvnode.mvcc.key_index import LONG_KEY_BYTES
 from kvnode.mvcc.revision import key_of

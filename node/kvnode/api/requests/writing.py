@@ -25,7 +25,7 @@ from kvnode.api.load.usage import PART, WRITE
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import Call, UnaryCall
 from kvnode.api.quotas.guard import WAITING_BYTES, Passage
-from kvnode.api.services.large_writes import check_write_fits
+from kvnode.api.requests.large_writes import check_write_fits
 from kvnode.apply.errors import NoSpaceError
 from kvnode.apply.footprint import growth_of
 from kvnode.apply.intent import Intent

@@ -8,7 +8,7 @@ from functools import partial
 from kvnode.api.gate import Gate
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, RpcError
-from kvnode.api.services.queueing import Queueing
+from kvnode.api.services.concurrency.queueing import Queueing
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, RequestOp, TxnRequest
 from kvnode.status import StatusCode

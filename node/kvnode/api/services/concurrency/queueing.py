@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from kvnode.api.errors import RequestTooLargeError
 from kvnode.api.gate import Gate
 from kvnode.api.port import Call, RpcError
-from kvnode.api.services.contenders import Contenders
+from kvnode.api.requests.long_ranges import LongRanges
+from kvnode.api.requests.writing import AwaitedWrite
+from kvnode.api.services.concurrency.contenders import Contenders
 from kvnode.api.services.lease import LeaseService
-from kvnode.api.services.long_ranges import LongRanges
-from kvnode.api.services.writing import AwaitedWrite
 from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.apply.checks import check_range, check_txn
 from kvnode.apply.commands import CommandKind

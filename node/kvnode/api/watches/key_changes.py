@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING
 
-from kvnode.api.catch_up import CatchUp
+from kvnode.api.watches.catch_up import CatchUp
 from kvnode.mvcc.watch import Watcher, WatchSpec
 
 if TYPE_CHECKING:

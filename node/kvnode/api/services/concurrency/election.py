@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from kvnode.api.auth.stream_permissions import Reader
-from kvnode.api.catch_up import CatchUp
 from kvnode.api.gate import REQUEST_COPIES, Gate
 from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, RpcError, StreamCall
-from kvnode.api.services.key_changes import KeyChanges
-from kvnode.api.services.queueing import Queueing, is_created_at
-from kvnode.api.services.watch_room import STREAM_BYTES
+from kvnode.api.services.concurrency.queueing import Queueing, is_created_at
 from kvnode.api.streams import Streams, parse
+from kvnode.api.watches.budget import STREAM_BYTES
+from kvnode.api.watches.catch_up import CatchUp
+from kvnode.api.watches.key_changes import KeyChanges
 from kvnode.base.scheduler import this_scheduler
 from kvnode.mvcc.watch import WatchSpec
 from kvnode.pb.election_pb2 import (

@@ -19,7 +19,7 @@ from hashlib import blake2b
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Final
 
-from kvnode.api.catch_up import CatchUp
+from kvnode.api.watches.catch_up import CatchUp
 from kvnode.base.scheduler import Priority, Work, this_scheduler
 from kvnode.base.steps import RECORDS_PER_STEP, Steps
 from kvnode.mvcc.errors import CompactedError, UnloadedError

@@ -14,8 +14,8 @@ from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, first_k
 from kvnode.api.load.usage import READ
 from kvnode.api.load.window import Ticket
 from kvnode.api.port import UnaryCall
-from kvnode.api.services.cold_gets import ColdGets
-from kvnode.api.services.long_ranges import LongRanges
+from kvnode.api.requests.cold_gets import ColdGets
+from kvnode.api.requests.long_ranges import LongRanges
 from kvnode.mvcc.view import View
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvnode.read.range_read import encode_key, is_one_key

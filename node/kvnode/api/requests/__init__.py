@@ -1,0 +1,1 @@
+"""The routes of reads and writes, which several services share."""

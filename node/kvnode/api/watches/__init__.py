@@ -1,0 +1,1 @@
+"""What the Watch, Lock and Election services share to follow changes of keys."""
