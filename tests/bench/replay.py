@@ -36,8 +36,13 @@ from kvnode.cli.allocator import keep_freed_memory
 from kvnode.compiled import is_compiled
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.raft.types import Entry, EntryKind
-from kvnode.storage.leveldb.engine import LevelDbEngine
-from kvnode.storage.values.files import Location
+
+try:
+    from kvnode.storage.leveldb.engine import LevelDbEngine
+    from kvnode.storage.values.files import Location
+except ModuleNotFoundError:  # the other checkout is 0.5.0 or older
+    from kvnode.storage.leveldb import LevelDbEngine
+    from kvnode.storage.values import Location
 
 STAGES = ("apply", "events", "compaction")
 #: What `--parts` turns off, one at a time. The journal is a part of the cache.

@@ -28,9 +28,9 @@ _OUTER = {
     "Raft, log": _modules("log_compaction"),
 }
 _INNER = {
-    "TLS and sockets": re.compile(r"uv__(try_)?write|uv_try_write|uv__read|CPyDef_tls_stream___"),
+    "TLS and sockets": re.compile(r"uv__(try_)?write|uv_try_write|uv__read|tls_+stream___"),
     "admission, accounting": _modules(
-        "admission fair_queue window cost flow key_sample usage stopwatch counting stats held state_budget"
+        "admission fair_queue window cost flow key_sample usage stopwatch counting stats held data"
         " unapplied turn"
     ),
     "HTTP/2": _modules(

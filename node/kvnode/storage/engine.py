@@ -14,12 +14,13 @@ thread runs a *prefetch* for that value and the next ones.  The loop then reads 
 has to wait, so it makes progress however little the kernel keeps.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Protocol, TypeAlias
+from collections.abc import Iterable, Iterator
+from typing import Protocol
 
 from kvnode.base.steps import Steps
 from kvnode.storage.values.located import LocatedRecords
 from kvnode.storage.values.references import Record
+from kvnode.storage.values.types import PREFETCH_RECORDS, Prefetch
 
 __all__ = [
     "PREFETCH_RECORDS",
@@ -28,37 +29,9 @@ __all__ = [
     "LogEngine",
     "Prefetch",
     "ReadView",
-    "Reading",
     "Snapshot",
     "WriteBatch",
 ]
-
-#: Reads values into the kernel's cache.  Any thread may call it at any time, and it never fails.
-Prefetch: TypeAlias = Callable[[], object]
-#: Records in one prefetch.  Looking them up takes time in the event loop.
-PREFETCH_RECORDS: Final = 64
-
-
-class Reading:
-    """Marks that somebody reads, for as long as it exists.
-
-    Iterators are often not read to their end.  Compiled ones then never run their ``finally``, but release
-    their objects.  This class is in this module because only uncompiled classes have a ``__del__``.
-
-    Args:
-        number: Higher than that of every reading that began earlier.
-        others: The numbers of all readings that exist.
-    """
-
-    __slots__ = ("_others", "number")
-
-    def __init__(self, number: int, others: set[int]) -> None:
-        self.number = number
-        self._others = others
-        others.add(number)
-
-    def __del__(self) -> None:
-        self._others.discard(self.number)
 
 
 class WriteBatch(Protocol):

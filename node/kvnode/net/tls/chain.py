@@ -1,6 +1,6 @@
 """Refuses chains that OpenSSL has verified, but that a member must not accept.
 
-These checks run after each handshake, on every Python.  They don't depend on ``tls_openssl``.
+These checks run after each handshake, on every Python.  They don't depend on ``tls.openssl``.
 """
 
 import ssl

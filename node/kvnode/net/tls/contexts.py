@@ -144,7 +144,7 @@ def _with_any_names(config: TlsConfig) -> TlsConfig:
 
 
 def _verify_like_go(context: ssl.SSLContext) -> None:
-    # Every certificate in the trusted file ends a chain, not only a root.  `tls_chain` checks that it may.
+    # Every certificate in the trusted file ends a chain, not only a root.  `tls.chain` checks that it may.
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     accept_like_go(context)
 
@@ -214,7 +214,7 @@ def require_trusted(config: TlsConfig) -> None:
 class _Entrance(ssl.SSLContext):
     """The context in which a server's handshakes begin.  OpenSSL keeps their TLS 1.2 sessions here.
 
-    ``tls_chain`` refuses a resumed session that has a certificate, and ``ssl`` can't turn the cache off.  So
+    ``tls.chain`` refuses a resumed session that has a certificate, and ``ssl`` can't turn the cache off.  So
     once a session is cached, new connections get a new context, and their clients make a full handshake.
     """
 

@@ -8,7 +8,7 @@ OpenSSL still verifies every signature, date and constraint.  Two of its decisio
   serial numbers, so it fails after a CA was renewed, or if the old and the new CA have the same name.
 
 This needs a pointer from inside CPython's object, and OpenSSL's functions.  Without them a member accepts
-fewer chains, never more.  So a check that refuses a chain belongs in ``tls_chain``, not here.
+fewer chains, never more.  So a check that refuses a chain belongs in ``tls.chain``, not here.
 """
 
 import _ssl

@@ -155,7 +155,7 @@ class MemoryBudget:
         self.events = Account(self, "events")
         self.accounts = (self.streams, self.requests, self.answers, self.watches, self.events)
         self.process = ProcessSize()
-        #: Set it when memory may have changed.  ``upkeep.state_memory`` sleeps until then.
+        #: Set it when memory may have changed.  ``upkeep.memory_monitor`` sleeps until then.
         self.has_changed = asyncio.Event()
         self._resizers: list[Callable[[], None]] = []
         self.container_bytes = memory_limit_bytes()

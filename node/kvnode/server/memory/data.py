@@ -57,7 +57,7 @@ class _Receipt:
 
 
 class StateBudget:
-    """What the data needs and may have.  ``upkeep.state_memory`` keeps it up to date."""
+    """What the data needs and may have.  ``upkeep.memory_monitor`` keeps it up to date."""
 
     def __init__(self, plan: Plan) -> None:
         #: Returns the member's state, once it has one.

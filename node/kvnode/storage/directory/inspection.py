@@ -1,7 +1,7 @@
 """Read access to a member's databases, whether or not the member runs.
 
 This changes nothing in the data directory and needs no lock.  The state is copied to a scratch directory (see
-``leveldb_copy``), which is deleted at the end.  Log and state are each consistent, but the state may be newer
+``live_copy``), which is deleted at the end.  Log and state are each consistent, but the state may be newer
 than the log.
 """
 

@@ -6,7 +6,7 @@ Where plyvel or LevelDB differ from the engine protocol, and what this module do
 - After a failed append, the end of the write-ahead log is unknown, yet LevelDB would append the next batch
   there.  So the engine refuses all writes after the first failed one.
 - A synced write syncs only the current log file, and LevelDB can't tell damage from what a power failure
-  leaves.  See ``leveldb_sync`` and ``leveldb_recovery``.
+  leaves.  See ``leveldb.sync`` and ``leveldb.recovery``.
 - Closing a database while another thread is inside it (plyvel releases the GIL there) frees memory in use.
   So ``close`` waits for such calls, and long ones are made in parts.
 - LevelDB merges a table as soon as some hundred ``get`` calls have searched it in vain.  A table with new

@@ -3,7 +3,7 @@
 Left alone, LevelDB refuses a log whose unsynced end is zeros.  Yet it silently passes over a missing log, a
 gap between two logs, and a record with a damaged length.
 
-The note of ``leveldb_sync`` says which bytes were synced.  These must be unchanged.  If anything is wrong
+The note of ``leveldb.sync`` says which bytes were synced.  These must be unchanged.  If anything is wrong
 with the others, all of them are dropped, and the member applies their entries again from the Raft log.
 
 Versions up to 0.4.0 wrote no note.  Their logs are cut at the first flaw, if that consists of missing bytes

@@ -1,7 +1,7 @@
 """Syncs LevelDB's logs, and notes how much of each is on disk.
 
 LevelDB syncs no log when it begins the next one, and can't tell a damaged log from one whose end a power
-failure has spoiled.  With the note, ``leveldb_recovery`` can.
+failure has spoiled.  With the note, ``leveldb.recovery`` can.
 
 The note is one sector, which is overwritten in place.  So it changes as a whole, and needs no free space.  It
 has a CRC-32C and a JSON object.  Versions up to 0.4.0 ignore it.  It doesn't outlast a run of theirs, because

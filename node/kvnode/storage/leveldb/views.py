@@ -13,7 +13,6 @@ from functools import partial
 from itertools import islice, repeat
 from typing import Any, Final, NoReturn
 
-from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch, Reading
 from kvnode.storage.errors import (
     StorageClosedError,
     StorageCorruptError,
@@ -31,6 +30,7 @@ from kvnode.storage.values.references import (
     whole_size,
     without_value,
 )
+from kvnode.storage.values.types import PREFETCH_RECORDS, Prefetch, Reading
 
 __all__ = ["InUse", "LevelDbSnapshot", "LevelDbView"]
 

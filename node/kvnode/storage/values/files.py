@@ -8,7 +8,7 @@ The name of a link is the segment's number and the revision of the first value i
 revisions never refer to an earlier segment (``ValueFiles.refer`` makes sure of it), so the references to a
 file are all between its revision and that of the next file.
 
-``value_space`` frees the space of deleted values.  On btrfs and ZFS, holes may free nothing, so new values go
+``space`` frees the space of deleted values.  On btrfs and ZFS, holes may free nothing, so new values go
 into LevelDB there.
 
 A power failure may lose links that were made since the last ``sync``.  The log still has these segments,
@@ -35,7 +35,6 @@ from google.protobuf.message import DecodeError
 
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.storage.durable import is_directory, sync_directory
-from kvnode.storage.engine import Prefetch, Reading
 from kvnode.storage.errors import StorageCorruptError, StorageError
 from kvnode.storage.file_systems import BLOCK_BYTES, can_punch_holes, keeps_punched_space
 from kvnode.storage.keyspace import log_entry_key, revision_key, split_revision_key
@@ -43,6 +42,7 @@ from kvnode.storage.values.located import LocatedRecords
 from kvnode.storage.values.mapped_files import MappedFiles
 from kvnode.storage.values.page_cache import FileRange, drop_from_cache, prefetch
 from kvnode.storage.values.references import REFERENCE, is_put_key, place_of, with_reference
+from kvnode.storage.values.types import Prefetch, Reading
 from kvnode.system import sync_data
 
 __all__ = ["LARGE_BYTES", "VALUES", "Location", "ValueFile", "ValueFiles", "counted_bytes"]

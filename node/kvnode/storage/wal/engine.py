@@ -4,7 +4,7 @@ Raft entries are written once, read rarely and deleted soon.  LevelDB's tables w
 and write them two or three more times.  Here, a batch is one record at the end of the newest segment, written
 and synced by one system call.  The place of each key's value is kept in memory (some 200 bytes per key).
 
-``wal_format`` describes the files, and ``wal_recovery`` reads them at a start.
+``wal.segments`` describes the files, and ``wal.recovery`` reads them at a start.
 
 Segments are deleted oldest first, once almost nothing in them is valid; the valid rest is written again
 before.  When a segment is full and its successor is on disk, a last record in it says so.  Thus a missing

@@ -1,7 +1,7 @@
 """Reads the Raft log at a start.
 
 The leftovers of a power failure must be distinguished from damage.  A broken record is damage if the note
-(``wal_note``) or a later record shows that it was synced.  Otherwise it counts as never acknowledged, and is
+(``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never acknowledged, and is
 dropped.  A log without a note gives less evidence, so there the record must also have a sector of zeros, as
 reserved space usually does.
 

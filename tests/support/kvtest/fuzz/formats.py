@@ -101,7 +101,7 @@ def _snapshot_records(payload: bytes) -> Iterator[int]:
         at += 8 + sum(struct.unpack_from(">II", payload, at))
 
 
-#: ``wal_format``: mark, flags, number of operations, size of keys and of values, two checksums, mark.
+#: ``wal.segments``: mark, flags, number of operations, size of keys and of values, two checksums, mark.
 _LOG_HEADER = struct.Struct(">BBIIIIIB")
 #: Offset of the first record in a segment.
 LOG_START = 36
