@@ -6,7 +6,7 @@ BIN := $(VENV)/bin
 # Many containers set this. Every process that a test starts would then compile all its dependencies again.
 unexport PYTHONDONTWRITEBYTECODE
 
-INSTRUMENTS := tests/hunts.mk tests/benchmarks.mk
+INSTRUMENTS := tests/tools/hunts.mk tests/tools/benchmarks.mk
 
 .DEFAULT_GOAL := help
 # Only the targets in $(VENV) are files.
@@ -24,8 +24,8 @@ help-all: ## list all commands: more tests, hunts, benchmarks and releases
 	@$(call LIST,bench)
 
 # These files record what is installed. make installs again when a list of dependencies changes.
-$(VENV)/.members: pyproject.toml node/requirements.txt tests/install
-	@tests/install $(PYTHON) $(VENV)
+$(VENV)/.members: pyproject.toml node/requirements.txt tests/tools/install
+	@tests/tools/install $(PYTHON) $(VENV)
 	@touch $@
 
 INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --only-binary=:all: --require-hashes
@@ -92,7 +92,7 @@ nightly-slice: $(VENV)/.installed ## run about five minutes of `make nightly`: t
 	@$(NIGHTLY) draw
 
 fresh: ## run `make demo` and `make test` in a clone of the last commit, on a new Debian 13; needs root
-	tests/fresh-debian 'make demo' 'make test'
+	tests/tools/fresh-debian 'make demo' 'make test'
 
 newest: $(VENV)/.members ## run lint and `make test` with the newest versions of all dependencies, in a separate environment
 	$(PYTHON) -m venv --clear build/newest
@@ -116,15 +116,15 @@ format: $(VENV)/.installed ## format the code and fix what ruff can fix
 	$(BIN)/ruff check --fix .
 
 compat: compiled ## run independent etcd clients and HTTP/2 tools against etcd and kvnode; needs Go, npm, Maven
-	@tests/need $@ go npm node java mvn h2load
-	tests/kube/kube build etcd
+	@tests/tools/need $@ go npm node java mvn h2load
+	tests/tools/kube/kube build etcd
 	$(BIN)/python -m kvtest.compat.foreign
 	$(BIN)/python -m kvtest.compat.http2_tools
 	$(BIN)/python -m kvtest.chaos.linear
 	$(BIN)/python -m pytest -q tests/compat/clients
 
 setups: compiled ## start etcd and kvnode with the same certificates, flags, files and data, and compare; ONLY=tls; needs Go
-	tests/kube/kube build etcd
+	tests/tools/kube/kube build etcd
 	$(BIN)/python -m kvtest.setups $(if $(ONLY),--only '$(ONLY)')
 
 apps: $(VENV)/.installed ## run programs made for etcd on three members, and kill the leader; APPS='patroni juicefs'
@@ -136,7 +136,7 @@ e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that thi
 	tests/e2e/run -m '$(MARKS)' --numprocesses $(E2E_JOBS) --dist loadgroup
 
 test-images: $(VENV)/.installed ## start the members' images in each way that users do; needs root and Go
-	tests/kube/kube build
+	tests/tools/kube/kube build
 	tests/e2e/run images
 	$(BIN)/python -m pytest -q tests/containers/test_starts.py
 

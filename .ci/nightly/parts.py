@@ -44,8 +44,8 @@ class Part:
     @property
     def preparation(self) -> str:
         steps = [
-            "tests/kube/kube build" if self.files else "",
-            "tests/kube/kube build etcd37" if self.files and not self.is_on_kubernetes else "",
+            "tests/tools/kube/kube build" if self.files else "",
+            "tests/tools/kube/kube build etcd37" if self.files and not self.is_on_kubernetes else "",
             _COMPILE if self.compiled else "",
             "tests/e2e/run images" if self.is_on_kubernetes else "",
             self.prepare,

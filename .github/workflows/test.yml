@@ -61,12 +61,12 @@ jobs:
           python-version: "3.13"
       - uses: actions/setup-go@v6
         with:
-          go-version-file: tests/kube/etcd-tools/go.mod
+          go-version-file: tests/tools/kube/etcd-tools/go.mod
           cache: false
       - run: python -m pip install .
       - name: Use the tools with etcd, because members need WSL
         run: |
-          go -C tests/kube/etcd-tools build -o "$RUNNER_TEMP/etcd.exe" go.etcd.io/etcd/server/v3
+          go -C tests/tools/kube/etcd-tools build -o "$RUNNER_TEMP/etcd.exe" go.etcd.io/etcd/server/v3
           cd "$RUNNER_TEMP"
           ./etcd.exe > etcd.log 2>&1 &
           python "$GITHUB_WORKSPACE/tests/platforms/tour.py" 127.0.0.1:2379 etcd

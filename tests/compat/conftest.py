@@ -11,7 +11,7 @@ from kvtest.programs import program
 def etcdctl() -> str:
     path = program("etcdctl")
     if path is None:
-        pytest.skip("no etcdctl: `tests/kube/kube build` makes one, or KVTEST_ETCDCTL names one")
+        pytest.skip("no etcdctl: `tests/tools/kube/kube build` makes one, or KVTEST_ETCDCTL names one")
     return path
 
 
@@ -19,7 +19,7 @@ def etcdctl() -> str:
 def etcd() -> str:
     path = program("etcd")
     if path is None:
-        pytest.skip("no etcd: `tests/kube/kube build` makes one, or KVTEST_ETCD names one")
+        pytest.skip("no etcd: `tests/tools/kube/kube build` makes one, or KVTEST_ETCD names one")
     return path
 
 

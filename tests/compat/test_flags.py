@@ -27,7 +27,7 @@ def of_etcd() -> dict[str, str]:
     """Flag -> default, as printed by ``etcd --help``."""
     etcd = program("etcd")
     if etcd is None:
-        pytest.skip("no etcd: `tests/kube/kube build` makes one, or KVTEST_ETCD names one")
+        pytest.skip("no etcd: `tests/tools/kube/kube build` makes one, or KVTEST_ETCD names one")
     done = subprocess.run([etcd, "--help"], capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     found = re.findall(r"^  --([a-z0-9-]+)(?: '?(.*?)'?)?$", done.stdout + done.stderr, re.MULTILINE)
     return dict(found)

@@ -30,7 +30,9 @@ WRITERS = 3
 COMPACTION_S = 10
 
 pytestmark = [
-    pytest.mark.skipif(not binaries_present(), reason="no kube-apiserver: `tests/kube/kube build` makes one"),
+    pytest.mark.skipif(
+        not binaries_present(), reason="no kube-apiserver: `tests/tools/kube/kube build` makes one"
+    ),
     # The slowest test waits for two compactions, or creates thousands of objects on a busy machine.
     pytest.mark.timeout(240),
 ]

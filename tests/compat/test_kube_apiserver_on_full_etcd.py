@@ -13,7 +13,9 @@ CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 FULL = "etcdserver: mvcc: database space exceeded"
 
 pytestmark = [
-    pytest.mark.skipif(not binaries_present(), reason="no kube-apiserver: `tests/kube/kube build` makes one"),
+    pytest.mark.skipif(
+        not binaries_present(), reason="no kube-apiserver: `tests/tools/kube/kube build` makes one"
+    ),
     pytest.mark.nightly,
     pytest.mark.timeout(400),
 ]

@@ -15,7 +15,9 @@ SECRETS = "/api/v1/namespaces/default/secrets"
 MERGE = "application/merge-patch+json"
 
 pytestmark = [
-    pytest.mark.skipif(not binaries_present(), reason="no kube-apiserver: `tests/kube/kube build` makes one"),
+    pytest.mark.skipif(
+        not binaries_present(), reason="no kube-apiserver: `tests/tools/kube/kube build` makes one"
+    ),
     pytest.mark.timeout(240),
 ]
 

@@ -30,7 +30,9 @@ CONTROLLED = {"deployments", "replicasets", "pods"}
 
 pytestmark = [
     pytest.mark.nightly,
-    pytest.mark.skipif(not binaries_present(), reason="no kube-apiserver: `tests/kube/kube build` makes one"),
+    pytest.mark.skipif(
+        not binaries_present(), reason="no kube-apiserver: `tests/tools/kube/kube build` makes one"
+    ),
     pytest.mark.timeout(1800),
 ]
 

@@ -149,7 +149,7 @@ def both(
     """The metrics of etcd and of kvnode."""
     etcd = program("etcd")
     if etcd is None:
-        pytest.skip("no etcd: `tests/kube/kube build` makes one, or KVTEST_ETCD names one")
+        pytest.skip("no etcd: `tests/tools/kube/kube build` makes one, or KVTEST_ETCD names one")
     flags = {"metrics": "extensive"}
     with (
         ClusterProcesses(tmp_path_factory.mktemp("etcd"), 3, command=[etcd], flags=flags) as theirs,

@@ -35,7 +35,7 @@ def fill(channel: grpc.Channel) -> None:
 def channels(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Channels]:
     etcd = program("etcd37")
     if etcd is None:
-        pytest.skip("no etcd 3.7: `tests/kube/kube build etcd37` makes one, or KVTEST_ETCD37 names one")
+        pytest.skip("no etcd 3.7: `tests/tools/kube/kube build etcd37` makes one, or KVTEST_ETCD37 names one")
     with (
         ClusterProcesses(tmp_path_factory.mktemp("etcd"), 1, command=[etcd]) as theirs,
         ClusterProcesses(tmp_path_factory.mktemp("kvnode"), 1) as ours,

@@ -175,7 +175,7 @@ Sides = tuple[Side, Side]
 def etcd_and_kvnode(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sides]:
     etcd = program("etcd")  # of the version that kvnode reports
     if etcd is None:
-        pytest.skip("no etcd: `tests/kube/kube build` makes one, or KVTEST_ETCD names one")
+        pytest.skip("no etcd: `tests/tools/kube/kube build` makes one, or KVTEST_ETCD names one")
     made = Side([etcd], tmp_path_factory.mktemp("etcd")), Side(None, tmp_path_factory.mktemp("kvnode"))
     yield made
     for side in made:

@@ -13,7 +13,7 @@ SETUPS = [
 def test_kvnode_does_what_etcd_does(setup: Setup) -> None:
     both = programs()
     if both is None:
-        pytest.skip("no etcd, etcdctl or etcdutl: `tests/kube/kube build` makes them")
+        pytest.skip("no etcd, etcdctl or etcdutl: `tests/tools/kube/kube build` makes them")
     result = compare(setup, *both)
     assert not result.problem, f"{result}\n{result.logs}"
 

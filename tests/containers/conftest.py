@@ -1,4 +1,4 @@
-"""Tests of the images. Those that need Docker run under `tests/kube/kube with-docker`."""
+"""Tests of the images. Those that need Docker run under `tests/tools/kube/kube with-docker`."""
 
 import os
 import sys
@@ -7,12 +7,12 @@ import pytest
 from kvtest.containers import ETCD_IMAGE, sh
 from kvtest.documents import ROOT
 
-sys.path.append(str(ROOT / "tests/kube"))
+sys.path.append(str(ROOT / "tests/tools/kube"))
 
 
 @pytest.fixture(scope="session")
 def docker():
     """Builds the image, but never with the machine's own Docker."""
     if "KVTEST_OWN_DOCKER" not in os.environ:
-        pytest.skip("run this with `tests/kube/kube with-docker`")
+        pytest.skip("run this with `tests/tools/kube/kube with-docker`")
     sh(f"docker build --target etcd --tag {ETCD_IMAGE} .")

@@ -51,7 +51,7 @@ def whole_dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
         for name in SETTINGS:
             patch.delenv(name, raising=False)
         patch.setenv(
-            "BUILD_FLAGS", subprocess.check_output([ROOT / "tests/kube/kube", "build-flags"], text=True)
+            "BUILD_FLAGS", subprocess.check_output([ROOT / "tests/tools/kube/kube", "build-flags"], text=True)
         )
         patch.setenv("ARCHITECTURES", own_architecture())
         patch.setenv("PYTHONS", sys.executable)

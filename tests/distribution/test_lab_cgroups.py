@@ -17,7 +17,7 @@ V1 = {f"{controller}/cgroup.procs": "1\n" for controller in ("cpu", "memory", "p
 
 @pytest.fixture
 def cgroups(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    monkeypatch.syspath_prepend(ROOT / "tests/kube")
+    monkeypatch.syspath_prepend(ROOT / "tests/tools/kube")
     return importlib.import_module("kubelab.cgroups")
 
 

@@ -52,7 +52,7 @@ def cluster(workload: Kubernetes) -> Iterator[Cluster]:
 def cert_manager(workload: Kubernetes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     program = shutil.which("cert-manager")
     if program is None:
-        pytest.skip("cert-manager is not built: tests/kube/kube build cert-manager")
+        pytest.skip("cert-manager is not built: tests/tools/kube/kube build cert-manager")
     crds = str(Path(program).with_name("cert-manager-crds.yaml"))
     workload.kubectl("apply", "--server-side", "-f", crds)
     workload.kubectl("wait", "--for=condition=Established", "-f", crds)

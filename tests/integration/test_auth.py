@@ -57,7 +57,7 @@ class Etcdctl:
 def etcdctl() -> Etcdctl:
     path = program("etcdctl")
     if path is None:
-        pytest.skip("no etcdctl: `tests/kube/kube build` makes one, or KVTEST_ETCDCTL names one")
+        pytest.skip("no etcdctl: `tests/tools/kube/kube build` makes one, or KVTEST_ETCDCTL names one")
     return Etcdctl(path)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from kvtest.operator.apiserver import binaries_present
 
-PROGRAM = Path(__file__).resolve().parents[1] / "bench" / "clusters.py"
+PROGRAM = Path(__file__).resolve().parents[1] / "tools/bench/clusters.py"
 
 
 @pytest.mark.nightly

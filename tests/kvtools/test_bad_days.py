@@ -37,7 +37,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 def decide(story: str, directory: Path, settings: Settings) -> Outcome:
     """Play a story, and again if the machine was too slow for a verdict."""
     if story.startswith("etcd") and not (program("etcd") and program("etcdutl")):
-        pytest.skip("no etcd: `tests/kube/kube build` makes it")
+        pytest.skip("no etcd: `tests/tools/kube/kube build` makes it")
     for attempt in "123":
         outcome = play(story, directory / attempt, settings)
         print(f"make bad-days STORY='{story}'", (directory / attempt / "story.log").read_text(), sep="\n")

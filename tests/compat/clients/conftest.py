@@ -88,7 +88,7 @@ class Members:
         if self._side == "etcd":
             path = program("etcd")
             if path is None:
-                pytest.fail("no etcd: `tests/kube/kube build` makes one, or KVTEST_ETCD names one")
+                pytest.fail("no etcd: `tests/tools/kube/kube build` makes one, or KVTEST_ETCD names one")
             command = [path]
         directory = self._directory / name
         directory.mkdir(exist_ok=True)

@@ -69,7 +69,7 @@ def started(directory: Path, **options: object) -> Iterator[Site]:
 
 @pytest.fixture(scope="module")
 def etcd() -> str:
-    return program("etcd") or pytest.skip("no etcd: `tests/kube/kube build` makes one")
+    return program("etcd") or pytest.skip("no etcd: `tests/tools/kube/kube build` makes one")
 
 
 @pytest.fixture(scope="module", params=["kvnode", pytest.param("etcd", marks=pytest.mark.outside)])

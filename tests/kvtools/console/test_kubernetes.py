@@ -34,7 +34,9 @@ def test_recorded_objects_are_decoded_into_what_was_posted() -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not binaries_present(), reason="no kube-apiserver: `tests/kube/kube build` makes one")
+@pytest.mark.skipif(
+    not binaries_present(), reason="no kube-apiserver: `tests/tools/kube/kube build` makes one"
+)
 def test_stored_objects_are_decoded_as_the_api_server_shows_them(tmp_path: Path) -> None:
     with (
         ClusterProcesses(tmp_path) as cluster,

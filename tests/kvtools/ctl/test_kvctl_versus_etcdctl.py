@@ -16,7 +16,7 @@ from kvtest.programs import program
 ETCDCTL = program("etcdctl") or ""
 
 pytestmark = pytest.mark.skipif(
-    not ETCDCTL, reason="no etcdctl: `tests/kube/kube build` makes one, or KVTEST_ETCDCTL names one"
+    not ETCDCTL, reason="no etcdctl: `tests/tools/kube/kube build` makes one, or KVTEST_ETCDCTL names one"
 )
 
 LEASE = 0x1234ABCD

@@ -26,7 +26,9 @@ def start(tmp_path: Path) -> Iterator[Callable[..., ClusterProcesses]]:
         ) -> ClusterProcesses:
             command = released_kvnode(kind, tmp_path) if kind in RELEASES else None
             if kind.startswith("etcd"):
-                command = [program(kind) or pytest.skip(f"no {kind}: `tests/kube/kube build` makes one")]
+                command = [
+                    program(kind) or pytest.skip(f"no {kind}: `tests/tools/kube/kube build` makes one")
+                ]
             directory = tmp_path / f"{kind}-{next(numbers)}"
             directory.mkdir()
             # A member's requests time out after 5 s and two election timeouts, which a busy machine needs.

@@ -133,7 +133,7 @@ async def test_a_claim_alone_does_not_prove_whose_alarm_it_is(start: Start, conn
 @pytest.mark.parametrize("kind", ["etcd", "kvnode"])
 @pytest.mark.impatient
 async def test_a_fence_keeps_its_owner_behind_etcds_proxy(start: Start, tmp_path: Path, kind: str) -> None:
-    etcd = program("etcd") or pytest.skip("no etcd: `tests/kube/kube build` makes one")
+    etcd = program("etcd") or pytest.skip("no etcd: `tests/tools/kube/kube build` makes one")
     with etcd_proxy(etcd, start(kind).endpoints[0], tmp_path) as address:
         # The fence refuses to revoke its claim, and the client repeats that call until its timeout.
         async with Client(address, timeout_s=20) as source:
@@ -171,7 +171,7 @@ async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Star
 
 
 async def test_etcdctl_lifts_the_fence_of_a_kvcluster(start: Start, connect: Connect) -> None:
-    etcdctl = program("etcdctl") or pytest.skip("no etcdctl: `tests/kube/kube build` makes one")
+    etcdctl = program("etcdctl") or pytest.skip("no etcdctl: `tests/tools/kube/kube build` makes one")
     source = connect(old := start())
     await Fence(source, 7).put_up("elsewhere")
     flags = (f"--endpoints={old.endpoints[0]}", "--dial-timeout=60s", "--command-timeout=60s")

@@ -24,7 +24,7 @@ PATIENT = "--command-timeout=60s", "--dial-timeout=60s"
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    command = program("etcd") or pytest.skip("no etcd: `tests/kube/kube build` makes one")
+    command = program("etcd") or pytest.skip("no etcd: `tests/tools/kube/kube build` makes one")
     with ClusterProcesses(tmp_path_factory.mktemp("etcd"), command=[command]) as cluster:
         yield cluster
 

@@ -61,7 +61,7 @@ def manifests() -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def make_targets() -> set[str]:
-    text = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("tests/*.mk")))
+    text = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("tests/tools/*.mk")))
     return {name for names in re.findall(r"^([a-z0-9 -]+):", text, re.M) for name in names.split()}
 
 

@@ -1,4 +1,4 @@
-"""External programs that tests use: built by ``tests/kube/kube build``, or named by the user."""
+"""External programs that tests use: built by ``tests/tools/kube/kube build``, or named by the user."""
 
 import os
 from pathlib import Path

@@ -38,7 +38,7 @@ def main() -> int:
     parser.add_argument("--output", type=Path, default=Path("build/moves"), help="for histories and logs")
     options = parser.parse_args()
     if (etcd := program("etcd")) is None:
-        parser.error("no etcd: `tests/kube/kube build etcd` makes one, or name one in KVTEST_ETCD")
+        parser.error("no etcd: `tests/tools/kube/kube build etcd` makes one, or name one in KVTEST_ETCD")
     linear.build()
     options.output.mkdir(parents=True, exist_ok=True)
     has_failed = False

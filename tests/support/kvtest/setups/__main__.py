@@ -22,7 +22,7 @@ def main() -> int:
         return 0
     both = programs()
     if both is None:
-        parser.error("etcd, etcdctl or etcdutl is missing: `tests/kube/kube build` makes them")
+        parser.error("etcd, etcdctl or etcdutl is missing: `tests/tools/kube/kube build` makes them")
     known = failed = 0
     for setup in setups:
         result = compare(setup, *both)

@@ -6,7 +6,7 @@ on the same host. Each row gets a new cluster. With three members, the quiet use
 the noisy one to a follower.
 
 It prints the medians of all rounds, and writes them to a file. It needs the programs of
-``tests/kube/kube build``. All traffic stays on 127.0.0.1.
+``tests/tools/kube/kube build``. All traffic stays on 127.0.0.1.
 """
 
 import argparse
@@ -228,7 +228,7 @@ def main() -> None:
         action="store_true",
         help="for a busy machine: time by the CPU of our leader's main thread",
     )
-    parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
+    parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
     given = parser.parse_args()
     commands = {"ours": SERVERS["ours"]} | ({"former": command_of(given.checkout)} if given.checkout else {})
     if not given.cpu_clock:

@@ -1,6 +1,6 @@
 """Measures how long writes pause if one of three members is down and the other two lose packets.
 
-    python tests/bench/packet_loss.py [--rounds N] [--seconds S] [--loss P] [--checkout DIRECTORY ...]
+    python tests/tools/bench/packet_loss.py [--rounds N] [--seconds S] [--loss P] [--checkout DIRECTORY ...]
 
 Each member has a network namespace, as in ``make chaos``. In each round, the members of a new cluster begin
 to lose packets from each other, and a second later the leader is killed. Clients of the two others write all
@@ -9,7 +9,7 @@ the time; every fourth value is large. The clusters of etcd and of all checkouts
 It prints the time until the first write of the new leader, the longest pause after that, and the number of
 further elections. The table is also written to packet_loss.md.
 
-It needs root, iptables and the programs of ``tests/kube/kube build``.
+It needs root, iptables and the programs of ``tests/tools/kube/kube build``.
 """
 
 import argparse
@@ -140,7 +140,7 @@ def main() -> int:
     parser.add_argument(
         "--checkout", type=Path, action="append", default=[], help="also measure this checkout's members"
     )
-    parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
+    parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     commands = SERVERS | {str(checkout): command_of(checkout) for checkout in given.checkout}

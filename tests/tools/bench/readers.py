@@ -1,6 +1,6 @@
 """Measures what readers gain and what they cost.
 
-    python tests/bench/readers.py [--rounds N] [--seconds S] [--share CORES] [--only gain|costs]
+    python tests/tools/bench/readers.py [--rounds N] [--seconds S] [--share CORES] [--only gain|costs]
 
 gain: linearizable reads and watch events per second of three voters, without and with three readers. Each
 member is held to the same small share of a core, as if it had a slow machine of its own. This needs root.
@@ -253,7 +253,7 @@ def main() -> int:
     )
     parser.add_argument("--share", type=float, default=0.1, help="cores for each member, at least 0.05")
     parser.add_argument("--only", choices=parts)
-    parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
+    parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
     given = parser.parse_args()
     if given.rounds < 1 or given.seconds <= 0 or given.share < 0.05:
         parser.error("--rounds and --seconds must be positive, and --share at least 0.05")

@@ -46,7 +46,7 @@ class BaseImage(NamedTuple):
     packages: tuple[str, ...]
 
 
-def base_images(dockerfile: Path = SOURCES.parents[1] / "Dockerfile") -> list[BaseImage]:
+def base_images(dockerfile: Path = SOURCES.parents[2] / "Dockerfile") -> list[BaseImage]:
     """Return what stands in for a Dockerfile's base images: the same Debian, whose Python they also have."""
     named = re.findall(r"^ARG (BASE|BUILD)_IMAGE=python:([\d.]+)\S*-(\w+)$", dockerfile.read_text(), re.M)
     return [

@@ -1,6 +1,6 @@
 """Gives the same log entries to the state machines of this checkout and of others, and compares them.
 
-    python tests/bench/replay.py [--checkout DIRECTORY ...] [--loads kubernetes ...] [--batch N] [--parts]
+    python tests/tools/bench/replay.py [--checkout DIRECTORY ...] [--loads kubernetes ...] [--batch N] [--parts]
 
 Each checkout applies the entries in a process of its own, with LevelDB, watchers and compactions, but without
 Raft and sockets. The processes take short turns, so a busy machine slows all of them alike. The exit status
@@ -324,7 +324,7 @@ def main() -> int:
     given = parser.parse_args()
     if min(given.batch, given.periods) < 1:
         parser.error("all numbers must be positive")
-    checkouts = given.checkout or [Path(__file__).parents[2]]
+    checkouts = given.checkout or [Path(__file__).parents[3]]
     pythons = [str(checkout.absolute() / ".venv/bin/python") for checkout in checkouts]
     if missing := [python for python in pythons if not Path(python).exists()]:
         parser.error(f"{missing[0]} doesn't exist: run `make compiled` in that checkout")

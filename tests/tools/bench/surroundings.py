@@ -1,6 +1,6 @@
 """Measures kvcluster and etcd 3.7 in production's conditions, one scenario at a time.
 
-    python tests/bench/surroundings.py [--rounds N] [--volume-mib N] [SCENARIO ...]
+    python tests/tools/bench/surroundings.py [--rounds N] [--volume-mib N] [SCENARIO ...]
 
 The Go files in surroundings/ describe the scenarios. They need root, FUSE, TUN, loop devices, cgroup
 version 1 and 10 GiB of memory. Their traffic stays in a network namespace of their own.
@@ -32,7 +32,9 @@ def build(directory: Path) -> Path:
     """Compile the scenarios in the module of the Go client's tests, which has all their dependencies."""
     program = directory / "surroundings"
     command = ["go", "build", "-o", program, *sorted(_HERE.glob("surroundings/*.go"))]
-    subprocess.run(command, cwd=_HERE.parent / "compat/go", env=os.environ | {"CGO_ENABLED": "0"}, check=True)
+    subprocess.run(
+        command, cwd=_HERE.parents[1] / "compat/go", env=os.environ | {"CGO_ENABLED": "0"}, check=True
+    )
     return program
 
 

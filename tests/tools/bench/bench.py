@@ -1,6 +1,6 @@
 """Compares kvnode with etcd 3.7 as the number of keys, clients, watchers, leases and so on grows.
 
-    python tests/bench/bench.py [--full] [--sweeps NAME,...] [--at X,...] [--keep]
+    python tests/tools/bench/bench.py [--full] [--sweeps NAME,...] [--at X,...] [--keep]
 
 Each sweep runs with etcd and then with kvnode, never with both at once. Every point is printed when it is
 done. If one fails, the reason is printed and the others continue. The results are written to results.json,
@@ -9,7 +9,7 @@ results.md and results.svg.
 ``--sweeps keys`` runs one sweep, and ``--sweeps keys --at 1000000`` only one size of it. With --keep, the
 files keep the results of earlier runs, so the sweeps can run one by one.
 
-It needs the programs of ``tests/kube/kube build``. All traffic stays on 127.0.0.1.
+It needs the programs of ``tests/tools/kube/kube build``. All traffic stays on 127.0.0.1.
 """
 
 import argparse
@@ -32,7 +32,7 @@ from kvnode.cli.allocator import keep_freed_memory
 from servers import PROGRAMS, SERVERS
 from sweeps import FULL, QUICK, Measured, Sizes
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +149,7 @@ def main() -> None:
     if unknown := [name for name in names if name not in SWEEPS]:
         parser.error(f"no such sweep: {', '.join(unknown)}; there are {', '.join(SWEEPS)}")
     if not (PROGRAMS / "etcd37").exists():
-        sys.exit("build etcd and its benchmark first: tests/kube/kube build")
+        sys.exit("build etcd and its benchmark first: tests/tools/kube/kube build")
     about = {
         "machine": report.machine(),
         "when": time.strftime("%Y-%m-%d"),

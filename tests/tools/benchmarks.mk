@@ -4,82 +4,82 @@ ROUNDS ?= 5
 MEMBERS ?= 3
 
 bench-kubernetes: bench-tools ## measure both under the traffic of API servers; ROUNDS=3, PODS=20000, POD_BYTES=10000, FORMER=checkout to measure too
-	$(BIN)/python tests/bench/control_plane.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
+	$(BIN)/python tests/tools/bench/control_plane.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
 	  $(if $(PODS),--pods $(PODS)) $(if $(POD_BYTES),--pod-bytes $(POD_BYTES)) $(if $(FORMER),--checkout $(FORMER))
 
 bench-surroundings: bench-tools ## measure both with a cold cache, a filled quota, returning clients and distance; ONLY='cold storm', ROUNDS=3; needs root
-	$(BIN)/python tests/bench/surroundings.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) $(ONLY)
+	$(BIN)/python tests/tools/bench/surroundings.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) $(ONLY)
 
 bench-replay: compiled ## give the same entries to this state machine and another, and compare CPU time and results; FORMER=checkout
-	$(BIN)/python tests/bench/replay.py $(if $(FORMER),--checkout $(FORMER))
+	$(BIN)/python tests/tools/bench/replay.py $(if $(FORMER),--checkout $(FORMER))
 
 bench-twins: compiled ## compare two checkouts as followers of one cluster, and divide the leader's time into stages; FORMER=checkout; needs Go and perf
-	@tests/need $@ go perf
-	$(BIN)/python tests/bench/twins.py --stages $(if $(FORMER),--checkout $(FORMER))
+	@tests/tools/need $@ go perf
+	$(BIN)/python tests/tools/bench/twins.py --stages $(if $(FORMER),--checkout $(FORMER))
 
 bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with and without TLS; TLS=no or only, ROUNDS=3, ROWS='^put', FORMER=checkout in place of etcd
-	$(BIN)/python tests/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' \
+	$(BIN)/python tests/tools/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' \
 	  $(if $(FORMER),--checkout $(FORMER))
 
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
-	$(BIN)/python tests/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
+	$(BIN)/python tests/tools/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
 
 bench-neighbours: bench-tools ## measure a quiet user beside noisy ones, and on etcd 3.7; MEMBERS=1, AUTH=no, ROWS=puts, ROUNDS=3, FORMER=checkout to measure too
-	$(BIN)/python tests/bench/neighbours.py --members $(MEMBERS) --rounds $(ROUNDS) --rows '$(ROWS)' \
+	$(BIN)/python tests/tools/bench/neighbours.py --members $(MEMBERS) --rounds $(ROUNDS) --rows '$(ROWS)' \
 	  $(if $(filter no,$(AUTH)),--no-auth) $(if $(FORMER),--checkout $(FORMER))
 
 bench-memory: compiled ## measure a member's real memory when it first refuses each kind of data; FORMER=checkout to measure instead; needs root
-	$(BIN)/python tests/bench/memory.py $(if $(FORMER),--former $(FORMER))
+	$(BIN)/python tests/tools/bench/memory.py $(if $(FORMER),--former $(FORMER))
 
 bench-sizing: $(VENV)/.installed ## measure the memory and disk space of up to 2,000,000 keys; needs root
-	$(BIN)/python tests/bench/sizing.py
+	$(BIN)/python tests/tools/bench/sizing.py
 
 bench-readers: compiled ## measure what readers gain and cost; the gain needs root
-	$(BIN)/python tests/bench/readers.py
+	$(BIN)/python tests/tools/bench/readers.py
 
 bench-loss: bench-tools ## measure how long writes pause with one member down and 10 % packet loss; FORMER=checkout to measure too; needs root
-	$(BIN)/python tests/bench/packet_loss.py $(if $(FORMER),--checkout $(FORMER))
+	$(BIN)/python tests/tools/bench/packet_loss.py $(if $(FORMER),--checkout $(FORMER))
 
 bench-growth: bench-tools ## measure both with ever more keys, clients, watchers ...; SWEEPS=keys: only keys, AT=1000000: one row
-	$(BIN)/python tests/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
+	$(BIN)/python tests/tools/bench/bench.py $(if $(filter full,$(BENCH)),--full) \
 	  $(if $(SWEEPS),--sweeps $(SWEEPS) --keep --no-profile) $(if $(AT),--at $(AT))
 
 bench-backups: bench-tools ## measure `kvctl backup` beside etcd's snapshots; MEGABYTES=3000
-	$(BIN)/python tests/bench/backups.py --megabytes $(or $(MEGABYTES),$(if $(filter full,$(BENCH)),3000,500))
+	$(BIN)/python tests/tools/bench/backups.py --megabytes $(or $(MEGABYTES),$(if $(filter full,$(BENCH)),3000,500))
 
 bench-storage: bench-tools ## measure bytes to disk, a first list, and a start after a kill; FORMER=checkout to measure too
-	$(BIN)/python tests/bench/storage.py $(if $(FORMER),--checkout $(FORMER))
+	$(BIN)/python tests/tools/bench/storage.py $(if $(FORMER),--checkout $(FORMER))
 
 bench-db-file: bench-tools ## measure what it costs to keep member/snap/db
-	$(BIN)/python tests/bench/db_file.py
+	$(BIN)/python tests/tools/bench/db_file.py
 
 bench-files: bench-tools ## measure moves from etcd and back by a snapshot; KEYS=1000000
-	$(BIN)/python tests/bench/etcd_files.py --keys $(or $(KEYS),$(if $(filter full,$(BENCH)),1000000,100000))
+	$(BIN)/python tests/tools/bench/etcd_files.py --keys $(or $(KEYS),$(if $(filter full,$(BENCH)),1000000,100000))
 
 bench-console: compiled ## measure the console in Chromium, on kvcluster and etcd; KEYS=1000000
-	@tests/need $@ go chromium
-	tests/kube/kube build etcd
-	$(BIN)/python tests/bench/console.py $(if $(KEYS),--keys $(KEYS))
+	@tests/tools/need $@ go chromium
+	tests/tools/kube/kube build etcd
+	$(BIN)/python tests/tools/bench/console.py $(if $(KEYS),--keys $(KEYS))
 
 bench-recipes: bench-tools ## measure a client's view of 100,000 keys, and a health check beside etcd's
-	$(BIN)/python tests/bench/recipes.py
+	$(BIN)/python tests/tools/bench/recipes.py
 
 bench-clients: $(VENV)/.tools ## measure the CPU time of our Python clients beside python-etcd3 and aetcd; ROUNDS=3
-	$(BIN)/python tests/bench/clients.py $(ROUNDS)
+	$(BIN)/python tests/tools/bench/clients.py $(ROUNDS)
 
 bench-clusters: $(VENV)/.installed ## measure an operator that runs 300 clusters with simulated members; CLUSTERS=300
-	$(BIN)/python tests/bench/clusters.py --clusters $(or $(CLUSTERS),300) --all
+	$(BIN)/python tests/tools/bench/clusters.py --clusters $(or $(CLUSTERS),300) --all
 
 bench-overload: compiled ## flood members with requests and with clients that read no answers; takes five minutes
-	$(BIN)/python tests/bench/overload.py
+	$(BIN)/python tests/tools/bench/overload.py
 
 bench-outsiders: compiled ## measure how long a client without credentials can keep others waiting; takes a minute
-	$(BIN)/python tests/bench/outsiders.py
+	$(BIN)/python tests/tools/bench/outsiders.py
 
 bench-time-map: compiled ## measure the size of the map from times to revisions
-	$(BIN)/python tests/bench/time_map.py size
+	$(BIN)/python tests/tools/bench/time_map.py size
 
 bench-tools: compiled $(VENV)/.tools
-	@tests/need bench go
-	tests/kube/kube build etcd
-	tests/kube/kube build etcd37
+	@tests/tools/need bench go
+	tests/tools/kube/kube build etcd
+	tests/tools/kube/kube build etcd37

@@ -1,6 +1,6 @@
 """Measures kvcluster and etcd 3.7 under the traffic of Kubernetes' API servers.
 
-    python tests/bench/control_plane.py [--rounds N] [--pods N] [--pod-bytes N] [--checkout DIRECTORY ...]
+    python tests/tools/bench/control_plane.py [--rounds N] [--pods N] [--pod-bytes N] [--checkout DIRECTORY ...]
 
 api_servers/main.go sends the traffic, and describes its mix and the phases. In each round, each server gets a
 new cluster of three members with mutual TLS. It prints the medians of all rounds, and writes them to
@@ -9,7 +9,7 @@ control_plane.md. The exit status is 1 if a request to our members failed, or a 
 Bytes and requests to the disk are those of the whole device, so nothing else should write to it. A process's
 own count is too high where the kernel caches files in large pages.
 
-It needs Go, and ``tests/kube/kube build etcd37``. All traffic stays on 127.0.0.1.
+It needs Go, and ``tests/tools/kube/kube build etcd37``. All traffic stays on 127.0.0.1.
 """
 
 import argparse
@@ -196,7 +196,7 @@ def add_load_options(parser: argparse.ArgumentParser) -> None:
     for phase, seconds in (("rest", 15), ("held", 45), ("highest", 20)):
         parser.add_argument(f"--{phase}-s", type=int, default=seconds, help="length of this phase")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="on the disk to measure")
-    parser.add_argument("--out", type=Path, default=_HERE.parents[1] / "build" / "bench")
+    parser.add_argument("--out", type=Path, default=_HERE.parents[2] / "build" / "bench")
 
 
 def main() -> int:

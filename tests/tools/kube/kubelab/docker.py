@@ -17,7 +17,7 @@ from pathlib import Path
 from kubelab import cgroups, layout, sysctls
 from kubelab.shell import LabError, run, say, succeeds, wait
 
-PROJECT = layout.SOURCES.parent.parent
+PROJECT = layout.SOURCES.parents[2]
 HOME = layout.ROOT / "docker"
 PROGRAMS = HOME / "programs"
 WHEELS = HOME / "wheels"

@@ -1,6 +1,6 @@
 """Measures how many cores etcd needs to match the one thread that does most of a member's work.
 
-    python tests/bench/cores.py [--rounds N] [--rows REGEX] [--checkout DIRECTORY ...]
+    python tests/tools/bench/cores.py [--rounds N] [--rows REGEX] [--checkout DIRECTORY ...]
 
 100 clients send their requests to the leader of three members. The figure is the CPU time per request of all
 threads of etcd's leader, divided by that of the main thread of our leader. It assumes that etcd scales
@@ -9,7 +9,7 @@ perfectly, and hardly depends on the machine's number of cores.
 All clusters run at the same time and take turns, so that other load on the machine affects them alike. It
 prints the medians of all rounds, and writes them to cores.md.
 
-It needs the programs of ``tests/kube/kube build``. All traffic stays on 127.0.0.1.
+It needs the programs of ``tests/tools/kube/kube build``. All traffic stays on 127.0.0.1.
 """
 
 import argparse
@@ -82,7 +82,7 @@ def main() -> None:
     parser.add_argument(
         "--checkout", type=Path, action="append", default=[], help="also measure this checkout's members"
     )
-    parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
+    parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
     given = parser.parse_args()
     commands = SERVERS | {WITH_QUOTAS: SERVERS["ours"]}
     commands |= {str(checkout): command_of(checkout) for checkout in given.checkout}

@@ -1,6 +1,6 @@
 """Runs two checkouts as the followers of one cluster, and compares the CPU time of their main threads.
 
-    python tests/bench/twins.py [--checkout DIRECTORY] [--stages] [--pod-bytes N]
+    python tests/tools/bench/twins.py [--checkout DIRECTORY] [--stages] [--pod-bytes N]
 
 The traffic is that of control_plane.py. Both followers get the same entries and an equal share of the clients
 at the same time, so a busy machine slows them alike. Without a checkout, the ratio shows the noise.

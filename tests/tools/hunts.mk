@@ -22,7 +22,7 @@ hunt-careless: compiled ## hunt for clients that harm three members or a quiet u
 	  $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
 
 hunt-chaos: compiled $(VENV)/.tools ## inject faults into real members; MINUTES=10, MEMBERS=5, READERS=2, SEED=1, FORMER=checkout to upgrade from; needs root and Go
-	@tests/need $@ go iptables ip tc unshare
+	@tests/tools/need $@ go iptables ip tc unshare
 	$(BIN)/python -m kvtest.chaos --minutes $(MINUTES) --members $(MEMBERS) --readers $(READERS) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
 
@@ -30,8 +30,8 @@ hunt-power-cuts: compiled ## cut the power of members on ext4 and XFS; CUTS=100,
 	$(BIN)/python -m kvtest.chaos.power_cuts --cuts $(or $(CUTS),100) $(if $(SEED),--seed $(SEED)) $(if $(FORMER),--former $(FORMER))
 
 hunt-moves: compiled ## move from etcd under the load of `make chaos`, and let a standby take over; MINUTES=10 each, ONLY=smooth, kills or standby; needs Go
-	@tests/need $@ go
-	tests/kube/kube build etcd
+	@tests/tools/need $@ go
+	tests/tools/kube/kube build etcd
 	$(BIN)/python -m kvtest.moves --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY))
 
 hunt-bad-days: $(VENV)/.installed ## play random disasters on members, an archiver and standbys; MINUTES=10, SEED=1, FORMER=checkout to hunt in, STORY='...' repeats one

@@ -1,6 +1,6 @@
 """Compares the speed of kvnode and etcd 3.7 with etcd's own benchmark.
 
-    python tests/bench/vs_etcd.py [--rounds N] [--members N] [--tls no|also|only] [--rows REGEX]
+    python tests/tools/bench/vs_etcd.py [--rounds N] [--members N] [--tls no|also|only] [--rows REGEX]
 
 In each round, all rows run first on a new cluster of etcd and then on a new cluster of kvnode. The leader is
 always the member to which a single client connects. It prints the medians of all rounds: the requests per
@@ -10,7 +10,7 @@ the time from the start to the first write.
 Puts and ranges run a second time over TLS, with certificates of clients and members (ECDSA P-256). The tables
 are also written to vs_etcd.json and, in the format of docs/benchmarks.md, to vs_etcd.md.
 
-It needs the programs of ``tests/kube/kube build``. All traffic stays on 127.0.0.1.
+It needs the programs of ``tests/tools/kube/kube build``. All traffic stays on 127.0.0.1.
 """
 
 import argparse
@@ -240,7 +240,7 @@ def main() -> None:
         help="whether to also measure puts and ranges over TLS",
     )
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
-    parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "build" / "bench")
+    parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
     parser.add_argument("--checkout", type=Path, help="measure this checkout's members in place of etcd")
     given = parser.parse_args()
     if given.checkout:

@@ -38,7 +38,7 @@ from kvtest.ports import free_port
 
 __all__: list[str] = []
 
-ROOT: Final = Path(__file__).parents[2]
+ROOT: Final = Path(__file__).parents[3]
 NAMESPACE: Final = "default"
 POLICY: Final = {
     "apiVersion": "audit.k8s.io/v1",
