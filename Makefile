@@ -121,7 +121,7 @@ compat: compiled ## run independent etcd clients and HTTP/2 tools against etcd a
 	$(BIN)/python -m kvtest.compat.foreign
 	$(BIN)/python -m kvtest.compat.http2_tools
 	$(BIN)/python -m kvtest.chaos.linear
-	$(BIN)/python -m pytest -q tests/compat/clients
+	$(BIN)/python -m pytest -q tests/system/compat/clients
 
 setups: compiled ## start etcd and kvnode with the same certificates, flags, files and data, and compare; ONLY=tls; needs Go
 	tests/tools/kube/kube build etcd
@@ -133,15 +133,15 @@ apps: $(VENV)/.installed ## run programs made for etcd on three members, and kil
 # Nightly tests replace the operator, so they run in one process.
 E2E_JOBS ?= $(if $(filter not,$(MARKS)),3,0)
 e2e: $(VENV)/.installed ## test the operator on a three-node Kubernetes that this starts (needs root, Go, micromamba), or on the one in KUBECONFIG
-	tests/e2e/run -m '$(MARKS)' --numprocesses $(E2E_JOBS) --dist loadgroup
+	tests/system/e2e/run -m '$(MARKS)' --numprocesses $(E2E_JOBS) --dist loadgroup
 
 test-images: $(VENV)/.installed ## start the members' images in each way that users do; needs root and Go
 	tests/tools/kube/kube build
-	tests/e2e/run images
-	$(BIN)/python -m pytest -q tests/containers/test_starts.py
+	tests/system/e2e/run images
+	$(BIN)/python -m pytest -q tests/system/containers/test_starts.py
 
 fire: $(VENV)/.installed ## kill the operator, nodes and a quorum in a Kubernetes like that of `make e2e`
-	E2E_TESTS=tests/e2e/fire tests/e2e/run
+	E2E_TESTS=tests/system/e2e/fire tests/system/e2e/run
 
 same-plans: $(VENV)/.installed ## check that the operator decides as that of another commit does; SINCE=HEAD, SEEDS=30
 	rm -rf build/plans && mkdir -p build/plans

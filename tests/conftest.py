@@ -6,7 +6,6 @@ in other processes use the compiled modules if ``make compiled`` has built them,
 
 import contextlib
 import fcntl
-import functools
 import gc
 import os
 import random
@@ -62,15 +61,15 @@ settings.register_profile(
 settings.load_profile("patient")
 
 #: `make test-compiled` runs the tests of these folders on the compiled modules.
-MEMBER_FOLDERS = {"integration", "kvnode", "released"}
+MEMBER_FOLDERS = ("tests/kvnode/", "tests/project/released/", "tests/system/integration/")
 #: The tests of these folders start clusters of processes. `make check` leaves them out.
-SLOW_FOLDERS = {"compat", "integration", "kvclient", "kvtools"}
+SLOW_FOLDERS = ("tests/kvclient/", "tests/kvtools/", "tests/system/compat/", "tests/system/integration/")
 #: These folders have only sweeps and rare cases.
 COSTLY_FOLDERS = (
-    "tests/fuzz/",
+    "tests/system/fuzz/",
     "tests/kvoperator/mistakes/",
     "tests/kvoperator/modes/",
-    "tests/platforms/",
+    "tests/system/platforms/",
     "tests/simulation/",
 )
 
@@ -118,14 +117,10 @@ def pytest_make_collect_report(collector: pytest.Collector):
         return (yield)
 
 
-@functools.cache
-def folder_of(path: Path) -> str:
-    return path.relative_to(Path(__file__).parent).parts[0]
-
-
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Only the member's tests are for the compiled form."""
-    is_other = collection_path.parent == Path(__file__).parent and collection_path.name not in MEMBER_FOLDERS
+    name = os.path.relpath(collection_path, config.rootpath)
+    is_other = collection_path.suffix == ".py" and not name.startswith(MEMBER_FOLDERS)
     return True if FORM == "compiled" and is_other else None
 
 
@@ -137,11 +132,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if cases[test] % sample.args[0]:
                 item.add_marker(pytest.mark.nightly)
             cases[test] += 1
-        if folder_of(item.path) in SLOW_FOLDERS:
+        if item.nodeid.startswith(SLOW_FOLDERS):
             item.add_marker(pytest.mark.slow)
-        if folder_of(item.path) in MEMBER_FOLDERS:
+        if item.nodeid.startswith(MEMBER_FOLDERS):
             item.add_marker(pytest.mark.member)
         if item.nodeid.startswith(COSTLY_FOLDERS):
             item.add_marker(pytest.mark.costly)
-        if folder_of(item.path) == "integration" and is_real_etcd():
+        if item.nodeid.startswith("tests/system/integration/") and is_real_etcd():
             item.add_marker(pytest.mark.skip("these tests check features that only kvnode has"))

@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 _PYTEST = "$VENV_PYTHON -m pytest -q --numprocesses ${JOBS:-3} --dist worksteal --slice $SLICE/$SLICES"
 #: `make compiled` only warns if the compiler fails.
 _COMPILE = "make compiled\n.venv/bin/kvnode --version | grep -x 'Compiled: yes'"
-_E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/e2e/run "$@"'
+_E2E = 'set -- $TESTS; export E2E_TESTS=$1; shift; PYTHON=$VENV_PYTHON tests/system/e2e/run "$@"'
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,7 @@ class Part:
 
     @property
     def is_on_kubernetes(self) -> bool:
-        return any(file.startswith("tests/e2e/") for file in self.files)
+        return any(file.startswith("tests/system/e2e/") for file in self.files)
 
     @property
     def gates_release(self) -> bool:
@@ -47,7 +47,7 @@ class Part:
             "tests/tools/kube/kube build" if self.files else "",
             "tests/tools/kube/kube build etcd37" if self.files and not self.is_on_kubernetes else "",
             _COMPILE if self.compiled else "",
-            "tests/e2e/run images" if self.is_on_kubernetes else "",
+            "tests/system/e2e/run images" if self.is_on_kubernetes else "",
             self.prepare,
         ]
         return "\n".join(steps)

@@ -1,4 +1,4 @@
-# The programs that `make release` and tests/distribution take from conda-forge.
+# The programs that `make release` and tests/project/distribution take from conda-forge.
 channels: [conda-forge]
 dependencies:
   - actionlint=1.7

@@ -44,7 +44,7 @@ jobs:
         with:
           python-version: "3.13"
       - run: make demo .venv/.installed
-      - run: .venv/bin/pytest tests/platforms/test_macos.py
+      - run: .venv/bin/pytest tests/system/platforms/test_macos.py
 
   windows:
     runs-on: windows-2025
@@ -69,7 +69,7 @@ jobs:
           go -C tests/tools/kube/etcd-tools build -o "$RUNNER_TEMP/etcd.exe" go.etcd.io/etcd/server/v3
           cd "$RUNNER_TEMP"
           ./etcd.exe > etcd.log 2>&1 &
-          python "$GITHUB_WORKSPACE/tests/platforms/tour.py" 127.0.0.1:2379 etcd
+          python "$GITHUB_WORKSPACE/tests/system/platforms/tour.py" 127.0.0.1:2379 etcd
 
   all:
     name: .ci/run

@@ -1,7 +1,7 @@
 """Reads the log and the state in a member's data directory, as JSON documents.
 
-The member may be running, because this reads a copy (see `kvnode.storage.directory.inspection`).  Passwords and their
-hashes are left out.
+The member may be running, because this reads a copy (see `kvnode.storage.directory.inspection`).  Passwords
+and their hashes are left out.
 """
 
 import base64

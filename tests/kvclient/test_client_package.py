@@ -49,7 +49,9 @@ def install(tmp_path: Path) -> tuple[Path, Path]:
 
 def check_types_of_released_paths(packages: Path, folder: Path) -> None:
     stubs = {path.stem for path in (packages / "kvclient-stubs").iterdir()}
-    imports = re.findall(r"(?m)^(from kvclient\.(\w+).*)", (ROOT / "tests/released/surface.txt").read_text())
+    imports = re.findall(
+        r"(?m)^(from kvclient\.(\w+).*)", (ROOT / "tests/project/released/surface.txt").read_text()
+    )
     lines = [f"{line} as name{number}" for number, (line, module) in enumerate(imports) if module in stubs]
     lines += ["from kvclient import Watcher, watch", "same: type[Watcher] = watch.Watcher"]
     assert len(lines) > 100

@@ -28,7 +28,8 @@ REQUESTS: Final = 1
 ANSWERS: Final = 2
 
 #: An idle connection takes 10 KiB and its socket 4 KiB.  The rest covers what is too small to be reported.
-#: `pytest -s -m nightly tests/integration/test_port_memory.py` prints the peaks that check these numbers.
+#: `pytest -s -m nightly tests/system/integration/test_port_memory.py` prints the peaks that check these
+#: numbers.
 CONNECTION_BYTES: Final = 32 * 1024
 TLS_BYTES: Final = 32 * 1024
 #: OpenSSL's buffers grow by this much with the first large message, and never shrink.

@@ -1,4 +1,4 @@
-"""`tls.issuerRef`. The tests play cert-manager's part; tests/e2e/test_cert_manager.py runs the real one."""
+"""`tls.issuerRef`. The tests play cert-manager's part; e2e/test_cert_manager.py runs the real one."""
 
 import pytest
 from kvnode.net.tls.names import is_for

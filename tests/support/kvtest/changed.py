@@ -11,9 +11,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 #: The tests of the folders that ``tests`` doesn't mirror.
-_TESTS_OF = {"charts": "charts", "crds": "kvoperator/test_crds.py", "docs": "documents", ".ci": "suite"}
+_TESTS_OF = {
+    "charts": "project/charts",
+    "crds": "kvoperator/test_crds.py",
+    "docs": "project/documents",
+    ".ci": "project/suite",
+}
 #: These need a Kubernetes, images or other projects' clients.
-_OWN_TARGETS = ("tests/e2e", "tests/containers", "tests/compat/clients")
+_OWN_TARGETS = ("tests/tools", "tests/system/e2e", "tests/system/containers", "tests/system/compat/clients")
 
 
 def tests_of(changed: Iterable[str]) -> list[str]:
@@ -25,11 +30,11 @@ def tests_of(changed: Iterable[str]) -> list[str]:
 def _closest(path: Path) -> Path:
     top, *rest = path.parts
     if path.suffix == ".md":
-        return Path("tests/documents")
+        return Path("tests/project/documents")
     if top in _TESTS_OF:
         return Path("tests", _TESTS_OF[top])
     if top not in ("node", "operator", "tests") or any(map(path.is_relative_to, _OWN_TARGETS)):
-        return Path("tests/suite")
+        return Path("tests/project/suite")
     if path.match("test_*.py") and (ROOT / path).exists():
         return path
     return next(each for each in Path("tests", *rest).parents if any((ROOT / each).rglob("test_*.py")))

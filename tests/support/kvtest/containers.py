@@ -1,4 +1,4 @@
-"""Commands for the tests in tests/containers."""
+"""Commands for the tests in tests/system/containers."""
 
 import shlex
 import subprocess

@@ -1,6 +1,6 @@
 """Measures kvcluster and etcd 3.7 under the traffic of Kubernetes' API servers.
 
-    python tests/tools/bench/control_plane.py [--rounds N] [--pods N] [--pod-bytes N] [--checkout DIRECTORY ...]
+    python tests/tools/bench/control_plane.py [--rounds N] [--pods N] [--pod-bytes N] [--checkout DIR ...]
 
 api_servers/main.go sends the traffic, and describes its mix and the phases. In each round, each server gets a
 new cluster of three members with mutual TLS. It prints the medians of all rounds, and writes them to

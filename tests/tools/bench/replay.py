@@ -1,6 +1,6 @@
 """Gives the same log entries to the state machines of this checkout and of others, and compares them.
 
-    python tests/tools/bench/replay.py [--checkout DIRECTORY ...] [--loads kubernetes ...] [--batch N] [--parts]
+    python tests/tools/bench/replay.py [--checkout DIR ...] [--loads kubernetes ...] [--batch N] [--parts]
 
 Each checkout applies the entries in a process of its own, with LevelDB, watchers and compactions, but without
 Raft and sockets. The processes take short turns, so a busy machine slows all of them alike. The exit status

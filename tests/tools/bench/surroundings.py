@@ -33,7 +33,7 @@ def build(directory: Path) -> Path:
     program = directory / "surroundings"
     command = ["go", "build", "-o", program, *sorted(_HERE.glob("surroundings/*.go"))]
     subprocess.run(
-        command, cwd=_HERE.parents[1] / "compat/go", env=os.environ | {"CGO_ENABLED": "0"}, check=True
+        command, cwd=_HERE.parents[1] / "system/compat/go", env=os.environ | {"CGO_ENABLED": "0"}, check=True
     )
     return program
 

@@ -12,7 +12,7 @@ from kvnode.status import KvError
 __all__ = ["STREAM_BYTES", "WatchRoom", "watch_bytes"]
 
 #: Memory of a watch on a key of its own, and of a stream's queue and writer.  To check them, run
-#: tests/integration/test_memory_loads.py, which prints the peak with as many watches as fit.
+#: tests/system/integration/test_memory_loads.py, which prints the peak with as many watches as fit.
 WATCH_BYTES: Final = 1200
 STREAM_BYTES: Final = 6000
 _ADVICE: Final = "watch a prefix instead of many keys"

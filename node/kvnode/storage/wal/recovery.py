@@ -1,9 +1,9 @@
 """Reads the Raft log at a start.
 
 The leftovers of a power failure must be distinguished from damage.  A broken record is damage if the note
-(``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never acknowledged, and is
-dropped.  A log without a note gives less evidence, so there the record must also have a sector of zeros, as
-reserved space usually does.
+(``sync_marker``) or a later record shows that it was synced.  Otherwise it counts as never acknowledged, and
+is dropped.  A log without a note gives less evidence, so there the record must also have a sector of zeros,
+as reserved space usually does.
 
 One kind of damage can't be told from an interrupted write: it reaches the very last record, and a power
 failure has set the note back.  Only a second sync before each acknowledgement would show it.  ``log_owner``

@@ -14,7 +14,7 @@ from kvtest.compat.foreign import CACHE
 
 __all__ = ["Clock"]
 
-_SOURCE = Path(__file__).resolve().parents[3] / "chaos" / "clock" / "clock.c"
+_SOURCE = Path(__file__).resolve().parents[3] / "system/chaos" / "clock" / "clock.c"
 _FORMAT = "<q"
 
 

@@ -18,7 +18,7 @@ from kvtest.compat.foreign import CACHE
 
 __all__ = ["Verdict", "build", "check"]
 
-_SOURCES = Path(__file__).resolve().parents[3] / "chaos" / "linear"
+_SOURCES = Path(__file__).resolve().parents[3] / "system/chaos" / "linear"
 _DIRECTORY = CACHE / "chaos-linear"
 _PROGRAM = _DIRECTORY / "linear"
 _MARK = _DIRECTORY / "built"

@@ -1,6 +1,6 @@
 """Test programs that use third-party client libraries: building them, and exchanging messages with them.
 
-A program and its lock file are in a folder of ``tests/compat``. It is copied to a cache outside the
+A program and its lock file are in a folder of ``tests/system/compat``. It is copied to a cache outside the
 checkout (``COMPAT_DIR``, by default ``/var/tmp/kvcompat``) and built there once. The language's own package
 manager installs its libraries. ``python -m kvtest.compat.foreign`` builds all programs that have changed.
 
@@ -24,7 +24,7 @@ from typing import Any, Self
 
 __all__ = ["CACHE", "PROGRAMS", "ForeignProgram", "Talk"]
 
-_SOURCES = Path(__file__).resolve().parents[3] / "compat"
+_SOURCES = Path(__file__).resolve().parents[3] / "system/compat"
 CACHE = Path(os.environ.get("COMPAT_DIR", "/var/tmp/kvcompat"))
 _BUILT_MARK = "built.json"
 

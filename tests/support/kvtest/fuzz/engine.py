@@ -46,7 +46,7 @@ SHRINK_S = 20
 #: Limit for the process's memory, so that a reader that never ends gets a MemoryError.
 MEMORY_LIMIT_BYTES = 4 << 30
 
-CORPUS = Path(__file__).parents[3] / "fuzz" / "corpus"
+CORPUS = Path(__file__).parents[3] / "system/fuzz" / "corpus"
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Makes the archives in ``tests/released/data``, with the real programs of each release.
+"""Makes the archives in ``tests/project/released/data``, with the real programs of each release.
 
 Usage: ``python -m kvtest.released.data [RELEASE...]``. Run it once for each new release. An archive has a
 data directory, a snapshot, and what the member answered when it had exactly that data.
@@ -28,7 +28,7 @@ from kvtest.waiting import DEADLINE_S
 __all__ = ["NAME", "Calls", "connect", "contents", "extract"]
 
 NAME = "released"
-_ARCHIVES = ROOT / "tests" / "released" / "data"
+_ARCHIVES = ROOT / "tests" / "project/released" / "data"
 _PASSWORDS = {"root": "root's password", "reader": "reader's password"}
 _LEASES = (0x1EA5E, 0x2EA5E)
 _TTL_S = 1_000_000

@@ -1,7 +1,7 @@
 """Lists what users' programs and manifests can name, one line for each thing.
 
-`make reference` adds new lines to ``tests/released/surface.txt``, and never removes one. A test checks that
-every recorded line still holds. Of the Python names, only those in the reference are added.
+`make reference` adds new lines to ``tests/project/released/surface.txt``, and never removes one. A test
+checks that every recorded line still holds. Of the Python names, only those in the reference are added.
 """
 
 import inspect
@@ -26,7 +26,7 @@ from kvtools.ctl.app import kvctl
 
 __all__ = ["RECORD", "broken", "promised", "surface"]
 
-RECORD = Path(__file__).parents[3] / "released/surface.txt"
+RECORD = Path(__file__).parents[3] / "project/released/surface.txt"
 _ROOT = Path(kvclient.__file__).parents[2]
 #: Besides the names of ``kvclient`` itself: the classes that a client's attributes and methods return.
 _CLIENT_MODULES = ("aio", "auth", "cluster", "maintenance", "errors", "sync", "txn")

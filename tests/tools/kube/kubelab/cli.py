@@ -69,7 +69,7 @@ def check() -> None:
     if problem:
         raise LabError(
             f"the lab can't run here: {problem}.\n"
-            "`KUBECONFIG=... make e2e` uses a Kubernetes that runs already; see tests/e2e/run."
+            "`KUBECONFIG=... make e2e` uses a Kubernetes that runs already; see tests/system/e2e/run."
         )
 
 

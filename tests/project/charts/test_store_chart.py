@@ -1,4 +1,4 @@
-"""The chart kvstore, alone and as a dependency. tests/e2e/test_chart.py installs it."""
+"""The chart kvstore, alone and as a dependency. tests/system/e2e/test_chart.py installs it."""
 
 import base64
 from pathlib import Path

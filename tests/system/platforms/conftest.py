@@ -20,4 +20,4 @@ def tour(tmp_path):
 
 @pytest.fixture
 def python_for():
-    return lambda name: program(f"python_{name}") or pytest.skip(f"run tests/platforms/prepare {name}")
+    return lambda name: program(f"python_{name}") or pytest.skip(f"run tests/system/platforms/prepare {name}")

@@ -129,7 +129,7 @@ def test_a_member_of_the_operator_has_the_layout_of_040(member):
 def test_the_manuals_step_lets_040_delete_a_state(member, tmp_path):
     expected = extract("fceea2f9", tmp_path)
     restore(member)
-    manual = (Path(__file__).parents[2] / "docs/reference/old-versions.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/reference/old-versions.md").read_text()
     (step,) = re.findall(r"`(find .*?)`", manual)
     step += "; " + re.findall(r"`(ln .*?)`", manual)[0]
     for command in released_kvnode("fceea2f9", tmp_path), member.command:

@@ -10,7 +10,7 @@ import pytest
 import yaml
 from kvtest.waiting import DEADLINE_S
 
-CHART = Path(__file__).resolve().parent.parent.parent / "charts" / "kvcluster"
+CHART = Path(__file__).resolve().parents[3] / "charts" / "kvcluster"
 LAB_BIN = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "bin"
 HELM = shutil.which("helm", path=f"{os.environ['PATH']}:{LAB_BIN}")
 

@@ -7,7 +7,7 @@ import pytest
 import yaml
 from kvnode import __version__
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "charts" / "kvcluster"
 SOURCES = sorted((ROOT / "crds").glob("*.yaml"))
 

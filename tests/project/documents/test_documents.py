@@ -34,23 +34,23 @@ ON_KUBERNETES = (
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"hibernated": false}}\'',
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
-    # chart-for-a-cluster.md, which tests/e2e/test_chart.py runs
+    # chart-for-a-cluster.md, which tests/system/e2e/test_chart.py runs
     "helm install demo charts/kvstore -f store-values.yaml",
-    # production.md, which tests/e2e/test_production.py runs
+    # production.md, which tests/system/e2e/test_production.py runs
     "age-keygen -o backup.key",
     "kubectl apply -f production.yaml",
-    "kubectl kv restore drill -c prod",  # in tests/e2e/test_year.py
+    "kubectl kv restore drill -c prod",  # in tests/system/e2e/test_year.py
     # network.md; the lab enforces no policies
     "kubectl run outsider --rm -i --restart=Never --image=busybox -- \\",
-    # the blocks of backup.md and restore.md that tests/e2e/test_backups.py runs
+    # the blocks of backup.md and restore.md that tests/system/e2e/test_backups.py runs
     "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",
     "kubectl annotate kvcluster demo --overwrite kvcluster.dev/backup-now=before-upgrade",
     "kubectl wait kvcluster/demo --for=condition=Ready --timeout=10m",
-    # users.md, which tests/e2e/test_users.py runs
+    # users.md, which tests/system/e2e/test_users.py runs
     "kubectl wait kvuser/shop --for=condition=Ready --timeout=5m",
     'kubectl patch secret shop -p "{\\"stringData\\": {\\"password\\": \\"$(openssl rand -hex 20)\\"}}"',
     "kubectl get secret demo-root -o jsonpath='{.data.password}' | base64 -d | wc -c",
-    # tls.md, which tests/e2e/test_tls_guide.py runs
+    # tls.md, which tests/system/e2e/test_tls_guide.py runs
     "kubectl get secret demo-server-tls -o jsonpath='{.data.ca\\.crt}' | base64 -d > ca.crt",
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"tls": {"authorityGeneration": 1}}}\'',
     "kubectl create secret generic demo-client \\",
@@ -77,9 +77,10 @@ NOT_RUN = {
 }
 #: Documents whose commands need other servers, and the tests that run them.
 RUN_ELSEWHERE = {
-    "docs/guides/readers.md": "tests/documents/test_readers_guide.py",
-    "docs/guides/kubectl-kv.md": "tests/e2e/test_plugin.py",
-    # tests/kvnode/etcd_files/test_instructions.py and tests/e2e/test_follow.py run their other sections.
+    "docs/guides/readers.md": "tests/project/documents/test_readers_guide.py",
+    "docs/guides/kubectl-kv.md": "tests/system/e2e/test_plugin.py",
+    # tests/kvnode/etcd_files/test_instructions.py and tests/system/e2e/test_follow.py run their other
+    # sections.
     "docs/guides/migrate.md": "tests/kvtools/follow/test_guide.py",
     "docs/guides/standby.md": "tests/kvtools/follow/test_guide.py",
 }

@@ -1,4 +1,4 @@
-"""Compose accepts compose.yaml. tests/containers runs it with Docker."""
+"""Compose accepts compose.yaml. tests/system/containers runs it with Docker."""
 
 import json
 from collections.abc import Callable

@@ -11,7 +11,7 @@ from kvtest.documents import ROOT
         ("security.md", "Consent"),
         ("guides/chart-for-a-cluster.md", "Move a release that has data"),
         ("guides/monitor.md", "Monitor"),
-        ("guides/runbook.md", "KVClusterUnavailable"),  # tests/charts checks every alert's heading
+        ("guides/runbook.md", "KVClusterUnavailable"),  # tests/project/charts checks every alert's heading
     ],
 )
 def test_a_released_address_still_works(page: str, heading: str) -> None:

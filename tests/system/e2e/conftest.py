@@ -1,7 +1,7 @@
 """End-to-end tests with the released operator, the cluster ``demo``, and a process that writes all the time.
 
 The tests of a process share a namespace and ``demo``. When one fails, the rest of its file is skipped,
-because ``demo`` may be in a bad state. ``tests/e2e/run`` prepares the cluster and the environment.
+because ``demo`` may be in a bad state. ``tests/system/e2e/run`` prepares the cluster and the environment.
 
 The tests mostly wait, so `make e2e` runs three processes, which share the operator. A test that disturbs the
 operator, a node or the API server must be marked ``alone``.
@@ -45,7 +45,7 @@ _failed_files: dict[Path, str] = {}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The settings from ``tests/e2e/run``. The last three are None outside the lab."""
+    """The settings from ``tests/system/e2e/run``. The last three are None outside the lab."""
 
     node_image: str
     operator_image: str
@@ -123,7 +123,7 @@ def environment() -> Environment:
     names = ("E2E_NODE_IMAGE", "E2E_OPERATOR_IMAGE", "E2E_TOOLS_IMAGE", "E2E_RUN_DIR")
     missing = [name for name in names if name not in os.environ]
     if missing:
-        pytest.fail(f"{', '.join(missing)} not set; start the tests with tests/e2e/run")
+        pytest.fail(f"{', '.join(missing)} not set; start the tests with tests/system/e2e/run")
     return Environment(
         node_image=os.environ[names[0]],
         operator_image=os.environ[names[1]],

@@ -1,4 +1,4 @@
-"""The dashboard's file. tests/charts/test_real_prometheus.py runs its queries."""
+"""The dashboard's file. tests/project/charts/test_real_prometheus.py runs its queries."""
 
 import json
 from itertools import product

@@ -1,6 +1,6 @@
 """Client libraries of other projects work with kvnode as they do with etcd.
 
-The checks are in the programs of ``tests/compat/<language>``.
+The checks are in the programs of ``tests/system/compat/<language>``.
 """
 
 from typing import Any
